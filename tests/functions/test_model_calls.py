@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import re
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -15,12 +16,12 @@ import pytest
 
 from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.runtime.system import SystemClock
-from elanus.functions.providers.batches import plan_batches
+from elanus.functions.providers.batches import LIMIT_LIFETIME_S, plan_batches
 from elanus.functions.providers.http import Post, ProviderHttpClient
-from elanus.functions.providers.models import Models
+from elanus.functions.providers.models import PROBE_TEXT, Models
 from elanus.functions.providers.query_cache import QueryEmbeddingCache
 from elanus.functions.providers.retries import seconds_until
-from elanus.model.errors import FunctionUnavailableError, RequestError
+from elanus.model.errors import REFUSED_ROW_TEXT, FunctionUnavailableError, ProviderRefusedError, RequestError
 from tests.functions.model_worlds import VECTOR, with_models
 from tests.support.model_servers import KEY, OPENAI, Fault, ModelServer, direction, serving
 
@@ -91,14 +92,14 @@ def test_persistent_errors_are_reported_with_a_remedy(server: ModelServer) -> No
     server.faults += [Fault(429, "too many", {"Retry-After": "31"})]
     refused(OverloadedError, "429 too many", server)
     assert len(server.calls) == 9
-    server.faults += [Fault(400, json.dumps({"detail": f"no model m for {KEY}"}))]
+    server.faults += [Fault(400, json.dumps({"detail": f"no model m for {KEY}"}))] * 2
     refused(RequestError, r"400 no model m for \*\*\*", server)
-    assert len(server.calls) == 10
+    assert len(server.calls) == 11
 
 
 def test_slow_response_times_out(server: ModelServer) -> None:
     server.faults += [Fault(late_s=0.2)]
-    refused(FunctionUnavailableError, "timed out|no connection", server, within_s=0.1)
+    refused(FunctionUnavailableError, r"timed out after 0.1 s.* models\.timeout_s|no connection", server, within_s=0.1)
 
 
 @pytest.mark.slow
@@ -215,10 +216,10 @@ def test_a_refused_batch_is_halved(server: ModelServer, status: int) -> None:
     assert ["".join(call.body["input"]) for call in server.calls] == ["abcde", "ab", "a", "b", "cde"]
 
 
-@pytest.mark.parametrize(("status", "calls"), [(400, 8), (401, 1), (404, 1)])
+@pytest.mark.parametrize(("status", "calls"), [(400, 9), (401, 1), (404, 1)])
 def test_a_refusal_with_another_cause_costs_few_calls(server: ModelServer, status: int, calls: int) -> None:
     server.faults += [Fault(status, "no such model")] * 100
-    with pytest.raises(RequestError):
+    with pytest.raises(RequestError, match=r"(no such model|key \(401\))$"):  # No row is named.
         embedded(server, [str(number) for number in range(128)])
     assert len(server.calls) == calls
 
@@ -292,10 +293,71 @@ def test_text_that_is_always_rejected_is_named_or_skipped(status: int, monkeypat
         async def work(models: Models) -> None:
             embedder = models.embedder({"provider": "openai", "model_name": "m", "url": server.origin}, VECTOR)
             assert np.flatnonzero(~(await embedder.embed_accepted(texts)).valid).tolist() == [10]
-            with pytest.raises(RequestError, match=r"context length.*row 10"):
+            with pytest.raises(RequestError, match=f"context length{re.escape(REFUSED_ROW_TEXT.format(10))}$"):
                 await embedder.embed(texts)
+            assert server.calls[-1].body["input"] == [PROBE_TEXT]
+            with pytest.raises(RequestError, match=f"{re.escape(REFUSED_ROW_TEXT.format(0))}$"):
+                await embedder.embed(texts[10:11])
             server.faults.extend([Fault(500)] * 5)  # An outage that ends during the probe blames no text.
             assert (await embedder.embed_accepted(texts[11:])).valid is None
 
         monkeypatch.setattr(server, "answer", reject)
         with_models(work, server.origin)
+
+
+@pytest.mark.parametrize(
+    "fault", [pytest.param(Fault(body="late", late_s=3), marks=pytest.mark.slow), Fault(429, "too many tokens")]
+)
+def test_batches_shrink_for_a_while_if_the_model_takes_only_small_ones(
+    server: ModelServer, fault: Fault, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer, failed_sizes = server.answer, set()
+
+    def limit(path: str, headers: dict[str, str], body: Any) -> Fault:
+        if len(body["input"]) <= 3:
+            return answer(path, headers, body)
+        failed_sizes.add(len(body["input"]))
+        return fault
+
+    async def work(models: Models) -> None:
+        async def list_failed_sizes(count: int, model: str = "m", *, are_queries: bool = False) -> set[int]:
+            failed_sizes.clear()
+            texts = [f"text {number}" for number in range(count)]
+            embedder = models.embedder({"provider": "openai", "model_name": model, "url": server.origin}, VECTOR)
+            vectors = await embedder.embed(pa.array(texts), are_queries=are_queries)
+            np.testing.assert_allclose(vectors, [direction(text) for text in texts], atol=1e-6)
+            return failed_sizes
+
+        assert await list_failed_sizes(9) == {9, 4}
+        assert not await list_failed_sizes(20)
+        with pytest.raises((FunctionUnavailableError, OverloadedError)):
+            await list_failed_sizes(4, are_queries=True)
+        assert await list_failed_sizes(4, "other") == {4}
+        await models._clock.sleep(LIMIT_LIFETIME_S)
+        assert await list_failed_sizes(5) == {5}
+
+    monkeypatch.setattr(server, "answer", limit)
+    with_models(work, server.origin, within_s=0.5 if fault.late_s else 30)
+
+
+@pytest.mark.parametrize(
+    "faults", [[Fault(429, "busy")] * 8, [Fault(429, "busy", {"Retry-After": "45"})]], ids=["probe fails", "delay"]
+)
+def test_a_rate_limit_on_every_call_keeps_the_batch_size(server: ModelServer, faults: list[Fault]) -> None:
+    async def work(models: Models) -> None:
+        embedder = models.embedder({"provider": "openai", "model_name": "m", "url": server.origin}, VECTOR)
+        server.faults += faults
+        with pytest.raises(OverloadedError):
+            await embedder.embed(pa.array(list("abcd")))
+        await models._clock.sleep(45)
+        await embedder.embed(pa.array(list("abcd")))
+        assert len(server.calls) == len(faults) + 1
+
+    with_models(work, server.origin)
+
+
+def test_an_account_without_credit_is_refused_at_once(server: ModelServer) -> None:
+    server.faults += [Fault(429, json.dumps({"error": {"message": "no credit", "code": "insufficient_quota"}}))]
+    with pytest.raises(ProviderRefusedError, match=r"429 no credit$"):
+        embedded(server, ["a", "b"])
+    assert len(server.calls) == 1

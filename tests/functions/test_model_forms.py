@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import base64
 import json
+import re
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -13,7 +15,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from elanus.functions.providers import embedding, rerank
-from elanus.functions.providers.models import Models
+from elanus.functions.providers.documented import EMBEDDING_USAGE
+from elanus.functions.providers.models import EMBEDDING_PROVIDERS, Models, embedding_provider
 from elanus.model.errors import RequestError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -163,6 +166,37 @@ def test_prompts() -> None:
         assert stored[0].body["inputs"][1] == "passage: the second"
         assert searched[0].body["inputs"][1] == "query: the second"
         assert stored[0].body["truncate"] is False, "TEI truncates long texts unless it is told not to"
+
+
+@pytest.mark.parametrize("provider", list(CASES))
+def test_prompts_are_sent_if_the_function_asks_for_it(provider: str) -> None:
+    path, response, params, tells = CASES[provider]
+    params = params | {"ingestion_prompt": "D: ", "Search_Prompt": "Q: "}
+    for opt_in in ({}, {"apply_prompts": "false"}, {"Apply_Prompts": "True"}):
+        with serving({path: response}) as server:
+            _, *calls = ask(provider, server, VECTOR, params | opt_in, ENVIRONMENT)
+        is_applied = provider == "tei" or "Apply_Prompts" in opt_in
+        for made, prompt, task in zip(calls, ("D: ", "Q: "), tells, strict=True):
+            sent = json.dumps([call.body for call in made])
+            assert f'"{prompt * is_applied}{TEXTS[1]}"' in sent and task in sent
+
+
+def test_documented_parameters_are_those_of_the_manual() -> None:
+    manual = (Path(__file__).parents[2] / "docs/reference/providers.md").read_text().partition("## Rerankers")[0]
+    preface, *rows = manual.split("\n| ")
+    assert EMBEDDING_USAGE.keys() == set(EMBEDDING_PROVIDERS)
+    for provider, usage in EMBEDDING_USAGE.items():
+        (row,) = (row for row in rows if row.lstrip("[").startswith(f"`{provider}`"))
+        _, variables, parameters, *_ = row.split("|")
+        assert tuple(re.findall(r"MILVUS_\w+", variables)) == usage.key_variables
+        assert set(re.findall(r"`(\w+)`", parameters)) <= usage.parameters
+        assert all(re.search(f"`{name}[`=]", preface + parameters) for name in usage.parameters)
+
+
+@pytest.mark.parametrize("name", ["Ollama", "vllm"])
+def test_a_model_server_that_is_named_as_a_provider_gets_a_hint(name: str) -> None:
+    with pytest.raises(RequestError, match=r"^unsupported text embedding .* use the provider openai .* url"):
+        embedding_provider({"provider": name})
 
 
 def test_aws_signature_matches_botocore() -> None:

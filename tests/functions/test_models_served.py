@@ -22,6 +22,9 @@ from pymilvus import (
     RRFRanker,
 )
 
+from elanus.exchange.catalog_copy import plan_database
+from elanus.exchange.client import MilvusServer
+from elanus.exchange.copying import CopyError, copy_collection
 from tests.support.model_servers import DIMENSION, KEY, TEI, VLLM, Fault, ModelServer, direction, serving, word_overlap
 from tests.support.servers import LocalServer
 from tests.support.tokenizer_server import TokenizerServer, tokenizing
@@ -244,3 +247,30 @@ def test_remote_grpc_tokenizer(client: MilvusClient, tokenizer: TokenizerServer)
     with pytest.raises(MilvusException, match="returned UNAVAILABLE: not now"):
         client.insert("words", [{"id": 9, "text": "down"}, {"id": 10, "text": "well"}])
     assert client.query("words", "id > 8") == []
+
+
+def test_a_copy_needs_a_target_that_applies_the_prompts(
+    client: MilvusClient, models: ModelServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create(client, "prompted", embedding(models, search_prompt="Q: ", apply_prompts=True))
+    copy_collection(client, client, "prompted", "prompted_copy", lambda _: None)
+    client.load_collection("prompted_copy")
+    client.search("prompted_copy", ["kettle"], anns_field="vector")
+    assert models.calls[-1].body["input"] == ["Q: kettle"]
+
+    monkeypatch.setattr(MilvusServer, "applies_prompts", lambda _: False)
+    with pytest.raises(CopyError, match="has apply_prompts in the embedding function embed"):
+        copy_collection(client, client, "prompted", "unprompted", lambda _: None)
+    assert not client.has_collection("unprompted")
+    plans = plan_database(client, "default", keeps_auto_id=True, applies_prompts=False).collections
+    assert {plan.name for plan in plans if "cannot move" in "".join(plan.notes)} == {"prompted", "prompted_copy"}
+
+
+def test_an_insert_writes_nothing_if_one_of_its_batches_fails(client: MilvusClient, models: ModelServer) -> None:
+    create(client, "all_or_none", embedding(models, max_client_batch_size=1))
+    rows = [{"id": key, "text": f"row {key}", "other": [0, 0]} for key in range(6)]
+    models.faults += [Fault()] * 5 + [Fault(body="no vectors")]
+    with pytest.raises(MilvusException) as caught:
+        client.insert("all_or_none", rows)
+    assert caught.value.code == 2
+    assert client.query("all_or_none", "id >= 0") == []

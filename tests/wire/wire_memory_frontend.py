@@ -390,6 +390,9 @@ class MemoryFrontend:
     async def accepts_extra_inputs(self) -> bool:
         return True
 
+    async def applies_prompts(self) -> bool:
+        return True
+
     async def is_cluster(self) -> bool:
         return False
 

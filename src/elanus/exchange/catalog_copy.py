@@ -15,6 +15,7 @@ from elanus.exchange.copying import (
     CopyError,
     describe_lost_inputs,
     describe_refused_inputs,
+    describe_refused_prompts,
 )
 from elanus.model.properties import ROW_SECURITY_PROPERTY, is_enabled, normalize_denials
 from elanus.wire.proto.messages import messages
@@ -59,7 +60,9 @@ class AccessPlan(NamedTuple):
     users: Mapping[str, Sequence[str]] = {}
 
 
-def plan_database(source: Any, name: str, *, keeps_auto_id: bool, keeps_extra_inputs: bool = True) -> DatabasePlan:
+def plan_database(
+    source: Any, name: str, *, keeps_auto_id: bool, keeps_extra_inputs: bool = True, applies_prompts: bool = True
+) -> DatabasePlan:
     """Describe the database of the client `source`. The flags say what the target accepts."""
     collections = []
     for collection in sorted(source.list_collections()):
@@ -72,6 +75,10 @@ def plan_database(source: Any, name: str, *, keeps_auto_id: bool, keeps_extra_in
                 schema, _ = MilvusServer(source).describe(collection)
                 refusal = describe_refused_inputs(schema)
                 notes += [f"cannot move: it {refusal}"] if refusal else describe_lost_inputs(schema)
+            if not applies_prompts:
+                schema, _ = MilvusServer(source).describe(collection)
+                if refusal := describe_refused_prompts(schema):
+                    notes.append(f"cannot move: it {refusal}")
             row_count = int(source.get_collection_stats(collection)["row_count"])
         except call_errors() as error:
             collections.append(CollectionPlan(collection, 0, (), [f"cannot be described: {describe_error(error)}"]))

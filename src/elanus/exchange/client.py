@@ -22,13 +22,15 @@ from elanus.model.types import DataType
 from elanus.wire.convert.schemas import decode_schema
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import SERVICE, messages
-from elanus.wire.proto.own_options import ACCEPTS_EXTRA_INPUTS
+from elanus.wire.proto.own_options import ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS
 
 ATTEMPTS_MAX: Final = 78
 PAUSE_S: Final = 0.01
 PAUSE_S_MAX: Final = 3.0
 NO_EXTRA_INPUTS: Final = "the target is not Elanus 0.7 or later, or its upgrade can still be rolled back"
 """Why a server does not accept extra inputs."""
+NO_APPLIED_PROMPTS: Final = "the target is not Elanus 0.8 or later, or its upgrade can still be rolled back"
+"""Why a server does not obey `apply_prompts`."""
 _RATE_LIMIT: Final = 8
 _NEVER_SENT: Final = "failed to connect to all addresses"
 """gRPC's message when no connection could be made, which proves that the request was not sent."""
@@ -114,6 +116,10 @@ class MilvusServer:
     def accepts_extra_inputs(self) -> bool:
         """Return whether a new function may have `extra_input_fields`."""
         return ACCEPTS_EXTRA_INPUTS in self._read_server_info().reserved
+
+    def applies_prompts(self) -> bool:
+        """Return whether a new function may have `apply_prompts`. Any other server ignores or refuses it."""
+        return APPLIES_PROMPTS in self._read_server_info().reserved
 
     def _read_server_info(self) -> Any:
         try:

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
-from elanus.exchange.client import NO_EXTRA_INPUTS, MilvusServer, call_errors, key_values
+from elanus.exchange.client import NO_APPLIED_PROMPTS, NO_EXTRA_INPUTS, MilvusServer, call_errors, key_values
 from elanus.exchange.reading import read
 from elanus.exchange.stored_state import (
     declared_limits,
@@ -26,6 +26,7 @@ from elanus.exchange.stored_state import (
     without_hidden_keys,
 )
 from elanus.exchange.writing import write
+from elanus.model import prompts
 from elanus.model.index import JSON_PATH, flatten_params
 from elanus.model.properties import (
     ALLOW_INSERT_AUTO_ID_PROPERTY,
@@ -85,6 +86,12 @@ def describe_refused_inputs(schema: CollectionSchema) -> str:
     return f"has {EXTRA_INPUTS} in the embedding function {names[0]}, and {NO_EXTRA_INPUTS}" if names else ""
 
 
+def describe_refused_prompts(schema: CollectionSchema) -> str:
+    """Return why a target that ignores `apply_prompts` cannot take the collection, or an empty string if it can."""
+    names = [function.name for function in schema.functions if prompts.are_opted_in(function)]
+    return f"has {prompts.APPLY} in the embedding function {names[0]}, and {NO_APPLIED_PROMPTS}" if names else ""
+
+
 def describe_lost_inputs(schema: CollectionSchema) -> list[str]:
     """Return what each function loses on a target without extra inputs."""
     return [
@@ -124,6 +131,8 @@ class CollectionCopy:
         """Copy the collection, or compare its rows if the target has it. Raises CopyError or MilvusException."""
         if is_enabled(self._properties, ROW_SECURITY_PROPERTY):
             raise CopyError(f"{self._name} {ROW_SECURITY_FAULT}")
+        if (refusal := describe_refused_prompts(self._schema)) and not MilvusServer(self._target).applies_prompts():
+            raise CopyError(f"{self._name} {refusal}")
         if self._loses_extra_inputs:
             if refusal := describe_refused_inputs(self._schema):
                 raise CopyError(f"{self._name} {refusal}")

@@ -11,7 +11,9 @@ import pyarrow.compute as pc
 
 from elanus.functions.contract import FieldFunction, Services
 from elanus.functions.joined_text import JoinedText
+from elanus.functions.parameters import Parameters
 from elanus.functions.providers.models import PROBE_TEXT, Embedder, embedding_provider, requested_dimension
+from elanus.model import prompts
 from elanus.model.columns import NUMPY_DTYPES, Column, put_rows
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
@@ -33,6 +35,7 @@ class TextEmbedding:
             )
         embedding_provider(function.params)
         requested_dimension(function.params, outputs[0])
+        Parameters(function.params).truth(prompts.APPLY)
 
     def make(self, function: FunctionSchema, schema: CollectionSchema, services: Services) -> FieldFunction:
         names = {field.name: field for field in schema.fields}

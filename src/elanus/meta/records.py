@@ -20,7 +20,7 @@ from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import KIB
 from elanus.index.scalars.default_indexes import define_default_indexes
 from elanus.index.scalars.text_index import word_indexes
-from elanus.model import pooling
+from elanus.model import pooling, prompts
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.erasure import ErasurePoint
 from elanus.model.fitness import CheckResult, Evictions
@@ -47,6 +47,8 @@ POOLING_VERSION: Final = 5
 """Of a collection whose function records its pooling, which an earlier release would ignore."""
 EXTRA_INPUTS_VERSION: Final = 8
 """Of a collection whose function reads, or has read, extra input fields, which an earlier release would ignore."""
+PROMPTS_VERSION: Final = 9
+"""Of a collection whose function has `apply_prompts`, which an earlier release would ignore."""
 ROW_POLICIES_VERSION: Final = 3
 """The format of a collection with row-level security. An older release would ignore it and serve every row."""
 CACHED_RECORD_BYTES_MAX: Final = 8 * KIB
@@ -367,6 +369,8 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     @property
     def format_version(self) -> int:
         """The oldest format version whose readers obey all of this record."""
+        if any(map(prompts.are_opted_in, self.schema.functions)):
+            return PROMPTS_VERSION
         if any(function.has_joined_outputs for function in self.schema.functions):
             return EXTRA_INPUTS_VERSION
         if any(pooling.is_recorded(function.params) for function in self.schema.functions):
@@ -888,7 +892,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     Manifest: "manifest",
     CatalogCheckpoint: "catalog_snapshot",
 }
-_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: COMMIT_TIMESTAMP_FORMAT, Collection: EXTRA_INPUTS_VERSION}
+_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: COMMIT_TIMESTAMP_FORMAT, Collection: PROMPTS_VERSION}
 _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 

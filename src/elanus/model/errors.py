@@ -6,7 +6,7 @@ text; `RequestError` has the same code and no suffix.
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from elanus.base.errors import Action, ElanusError
 
@@ -24,6 +24,10 @@ class ProviderRefusedError(RequestError):
     code = 65535
     http_status = 0
     """The status of the provider's response."""
+
+
+REFUSED_ROW_TEXT: Final = "; the model accepts other texts (for the text of row {})"
+"""Ends the message of a write if the model has refused that row's text, and then accepted another. Clients match it."""
 
 
 class TextRefusedError(ProviderRefusedError):

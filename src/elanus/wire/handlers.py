@@ -174,6 +174,11 @@ async def nothing(frontend: Frontend, request: Any) -> None:
     """Do nothing: the handler of calls with a constant response."""
 
 
-async def connect(frontend: Frontend, request: None) -> tuple[int, bool, bool]:
-    """Return an id for the connection, whether the server is a cluster, and whether it accepts extra inputs."""
-    return await frontend.allocate_client_id(), await frontend.is_cluster(), await frontend.accepts_extra_inputs()
+async def connect(frontend: Frontend, request: None) -> tuple[int, bool, bool, bool]:
+    """Return an id for the connection, and whether the server is a cluster, accepts extra inputs, applies prompts."""
+    return (
+        await frontend.allocate_client_id(),
+        await frontend.is_cluster(),
+        await frontend.accepts_extra_inputs(),
+        await frontend.applies_prompts(),
+    )

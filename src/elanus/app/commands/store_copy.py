@@ -55,17 +55,22 @@ class StoreCopy:
         if not named and not self._is_lite:
             with self._source.client() as source:
                 names = sorted(source.list_databases())
-        keeps_auto_id = keeps_extra_inputs = True
+        keeps_auto_id = keeps_extra_inputs = applies_prompts = True
         if self._target.is_server:
             with self._target.client() as target:
                 keeps_auto_id = accepts_automatic_keys(target)
                 keeps_extra_inputs = MilvusServer(target).accepts_extra_inputs()
+                applies_prompts = MilvusServer(target).applies_prompts()
         plans = []
         for name in names:
             with self._source.client(_spelled(name), opens_milvus_lite=True) as source:
                 plans.append(
                     catalog_copy.plan_database(
-                        source, name, keeps_auto_id=keeps_auto_id, keeps_extra_inputs=keeps_extra_inputs
+                        source,
+                        name,
+                        keeps_auto_id=keeps_auto_id,
+                        keeps_extra_inputs=keeps_extra_inputs,
+                        applies_prompts=applies_prompts,
                     )
                 )
         return plans

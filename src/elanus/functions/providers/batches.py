@@ -1,23 +1,54 @@
 """Divides texts into batches within a provider's limits on texts and tokens per request.
 
 Token counts are estimated, since each model has its own tokenizer. If a provider refuses a batch anyway, it is halved.
+So is a batch of documents that takes too long or exceeds a rate limit, and `BatchLimits` remembers that.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.lru import LruCache
+from elanus.base.runtime.interfaces import Clock
 from elanus.model.errors import ProviderRefusedError
 
 BYTES_PER_TOKEN: Final = 3
 """English has about four bytes of UTF-8 per token; source code and Chinese have about three."""
 _MAY_BE_TOO_LARGE: Final = (400, 413, 422)
 """The statuses with which providers refuse an oversized request. Their messages have nothing in common."""
+LIMIT_LIFETIME_S: Final = 600.0
+LIMITS_MAX: Final = 1024
+
+
+class BatchTooLargeError(ProviderRefusedError):
+    """A batch of several texts exceeds its model's current limit, so it is halved. No client sees this error."""
+
+    http_status = 413
+
+
+class BatchLimits:
+    """The lowered numbers of texts per batch, by model. Each lasts `LIMIT_LIFETIME_S` from when it was last lowered."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._limits: LruCache[Hashable, tuple[int, float]] = LruCache(LIMITS_MAX)
+        """The number of texts, and the monotonic time at which it expires."""
+
+    def allows(self, model: Hashable, text_count: int) -> bool:
+        """Return whether a batch of this size may be sent. One of a single text always may."""
+        texts_max, expires_s = self._limits.get(model) or (text_count, 0.0)
+        return text_count <= texts_max or expires_s <= self._clock.monotonic_s()
+
+    def halve(self, model: Hashable, text_count: int) -> None:
+        """Allow only half of a batch that has failed, unless a concurrent one has lowered the limit further."""
+        half = (text_count + 1) // 2
+        if self.allows(model, half):
+            self._limits.put(model, (half, self._clock.monotonic_s() + LIMIT_LIFETIME_S))
 
 
 def plan_batches(texts: pa.Array, texts_max: int, tokens_max: int) -> list[slice]:

@@ -173,13 +173,11 @@ def _tei(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     batch = config.params.count("max_client_batch_size", 32)
     endpoint = config.endpoint(config.address_named("/embed"), batch, config.optional_key())
     fixed = tei_truncation(config) | without_empty({"dimensions": output.dimension or None})
-    prompts = (config.params.text("ingestion_prompt"), config.params.text("search_prompt"))
-
-    def body(texts: Sequence[str], is_query: bool) -> object:
-        prompt = prompts[is_query]
-        return {**fixed, "inputs": [prompt + text for text in texts] if prompt else texts}
-
-    return EmbeddingForm(endpoint, body, lambda response: msgspec.json.decode(response, type=list[msgspec.Raw]))
+    return EmbeddingForm(
+        endpoint,
+        lambda texts, is_query: {**fixed, "inputs": texts},
+        lambda response: msgspec.json.decode(response, type=list[msgspec.Raw]),
+    )
 
 
 def tei_truncation(config: ProviderConfig) -> dict[str, Any]:

@@ -44,13 +44,14 @@ class HttpResult(NamedTuple, Generic[T]):
     """The result of a POST.
 
     With status 200, `value` is the parsed body. With any other status, `text` is the body. Status 0 means that there
-    was no response, and `text` gives the reason.
+    was no response, and `text` gives the reason. `is_late`: the request was sent, and its time ran out.
     """
 
     status: int
     value: T | None = None
     text: str = ""
     retry_after: str = ""
+    is_late: bool = False
 
 
 class ProviderHttpClient:
@@ -91,6 +92,8 @@ class ProviderHttpClient:
                 preload_content=False,
             )
             reply = self._body(response, deadline_s)
+        except (TimeoutError, urllib3.exceptions.ReadTimeoutError):
+            return HttpResult(0, text="timed out", is_late=True)
         except urllib3.exceptions.HTTPError as error:
             return HttpResult(0, text=_reason(error))
         if response.status != HTTPStatus.OK:
@@ -109,9 +112,9 @@ class ProviderHttpClient:
             size += len(chunk)
             if size > RESPONSE_BYTES_MAX or self._clock.monotonic_s() > deadline_s:
                 response.close()
-                raise urllib3.exceptions.HTTPError(
-                    "the response is too large" if size > RESPONSE_BYTES_MAX else "too slow"
-                )
+                if size > RESPONSE_BYTES_MAX:
+                    raise urllib3.exceptions.HTTPError("the response is too large")
+                raise TimeoutError
         response.release_conn()
         return b"".join(chunks)
 

@@ -27,7 +27,13 @@ from elanus.functions.encoders.config import GRAPH_POOLING, POOLING_MODES, Encod
 from elanus.functions.parameters import Parameters, lowercase_keys
 from elanus.functions.providers import embedding, rerank
 from elanus.functions.providers.allowlist import ProviderPolicy
-from elanus.functions.providers.batches import may_concern_text, plan_batches, split_on_refusal
+from elanus.functions.providers.batches import (
+    BatchLimits,
+    BatchTooLargeError,
+    may_concern_text,
+    plan_batches,
+    split_on_refusal,
+)
 from elanus.functions.providers.endpoint import ProviderConfig
 from elanus.functions.providers.local import (
     BATCH,
@@ -50,10 +56,22 @@ from elanus.functions.providers.responses import (
     validate_scores,
     validate_vectors,
 )
-from elanus.functions.providers.retries import ProviderCalls, ProviderFailedError, run_bounded
-from elanus.model import pooling
+from elanus.functions.providers.retries import (
+    ProviderCalls,
+    ProviderFailedError,
+    ProviderLimitError,
+    ProviderTimeoutError,
+    run_bounded,
+)
+from elanus.model import pooling, prompts
 from elanus.model.columns import NUMPY_DTYPES, Column
-from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError, RequestError, TextRefusedError
+from elanus.model.errors import (
+    REFUSED_ROW_TEXT,
+    FunctionUnavailableError,
+    ProviderRefusedError,
+    RequestError,
+    TextRefusedError,
+)
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
@@ -61,10 +79,12 @@ LOCAL: Final = "local"
 REVISION: Final = "revision"
 PLUGIN_REVISION: Final = "plugin_revision"
 """Not `REVISION`, of which a plug-in's function of release 0.4.0 may have any value."""
-INGESTION_PROMPT: Final = "ingestion_prompt"
-SEARCH_PROMPT: Final = "search_prompt"
+INGESTION_PROMPT: Final = prompts.INGESTION_PROMPT
+SEARCH_PROMPT: Final = prompts.SEARCH_PROMPT
 EMBEDDING_PROVIDERS: Final = (*embedding.FORMS, LOCAL)
 RANKING_PROVIDERS: Final = (*rerank.FORMS, LOCAL)
+_SERVE_OPENAI_API: Final = {"ollama": "http://127.0.0.1:11434/v1", "vllm": "http://127.0.0.1:8000/v1"}
+"""Model servers that users take for providers, and their usual addresses."""
 PROBE_TEXT: Final = "check"
 """A text that every model accepts."""
 TOKENS_MIN: Final = 3
@@ -85,6 +105,7 @@ class _ModelContext:
     query_cache: QueryEmbeddingCache
     at_once: int
     finished: QueryEmbeddingCache
+    batch_limits: BatchLimits
     is_paused: Callable[[], bool] = bool
 
 
@@ -122,8 +143,7 @@ class Embedder:
         accepted = np.ones(len(words), np.bool_)
 
         async def skip(position: int) -> None:
-            # A wrong model or parameter is refused with the same statuses as a wrong text.
-            await self._call_once([PROBE_TEXT])
+            await self._probe()
             vectors[position], accepted[position] = 0, False
 
         async def fill(part: slice) -> None:
@@ -133,13 +153,11 @@ class Embedder:
             if found is None:
                 try:
                     found = await (
-                        self._call_once(batch, are_queries=True) if are_queries else self._call_or_blame(batch)
+                        self._call_once(batch, are_queries=True) if are_queries else self._call_or_halve(batch)
                     )
                 except ProviderRefusedError as refusal:
-                    if len(batch) == 1 and len(texts) > 1 and may_concern_text(refusal):
-                        row = pc.index(texts, words[part.start]).as_py()
-                        item = "query" if are_queries else "row"
-                        raise TextRefusedError(f"{refusal.message} (for the text of {item} {row})") from None
+                    if len(batch) == 1 and may_concern_text(refusal) and not skips:
+                        await self._name_refused(refusal, texts, batch[0], are_queries=are_queries)
                     raise
                 finished.keep(key, found, "")
             vectors[part] = found
@@ -164,6 +182,39 @@ class Embedder:
             raise FunctionUnavailableError("an embedded store calls no model while it has no client")
         return await self.call(batch, are_queries)
 
+    async def _probe(self) -> None:
+        """Raise unless the model accepts `PROBE_TEXT`. A wrong parameter or an outage fails just as a wrong text."""
+        await self._call_once([PROBE_TEXT])
+
+    async def _name_refused(
+        self, refusal: ProviderRefusedError, texts: pa.Array, text: str, *, are_queries: bool
+    ) -> None:
+        """Raise TextRefusedError with the first position of a refused text, unless that would say nothing more.
+
+        A client may skip a row that is named, so this raises the probe's error instead if that fails too.
+        """
+        position = pc.index(texts, pa.scalar(text, texts.type)).as_py()
+        if are_queries and len(texts) > 1:
+            raise TextRefusedError(f"{refusal.message} (for the text of query {position})") from None
+        if not are_queries and text != PROBE_TEXT:
+            await self._probe()
+            raise TextRefusedError(refusal.message + REFUSED_ROW_TEXT.format(position)) from None
+
+    async def _call_or_halve(self, batch: list[str]) -> Vectors:
+        """Embed documents. Raises BatchTooLargeError if a model that works cannot take so many now."""
+        limits = self.context.batch_limits
+        if limits.allows(self.identity, len(batch)):
+            try:
+                return await self._call_or_blame(batch)
+            except (ProviderTimeoutError, ProviderLimitError):
+                if len(batch) == 1:
+                    raise
+            # If a concurrent batch has lowered the limit, a second probe would only wait behind its halves.
+            if limits.allows(self.identity, len(batch)):
+                await self._probe()
+                limits.halve(self.identity, len(batch))
+        raise BatchTooLargeError(f"the model cannot take {len(batch)} texts at once")
+
     async def _call_or_blame(self, batch: list[str]) -> Vectors:
         """Embed documents. A server error is a refusal of the batch if the provider keeps embedding another text."""
         for _ in range(2 if len(batch) == 1 else 1):  # An outage may end between a text's failure and the probe.
@@ -173,7 +224,7 @@ class Embedder:
                 if batch == [PROBE_TEXT]:
                     raise
                 message = error.message
-            await self._call_once([PROBE_TEXT])
+            await self._probe()
         raise TextRefusedError(message)
 
     async def embed_queries(self, texts: pa.Array) -> Vectors:
@@ -245,6 +296,7 @@ class Models:
             QueryEmbeddingCache(budget=runtime.memory),
             max(1, calls_max // 2),
             QueryEmbeddingCache(FINISHED_BYTES_MAX, runtime.memory),
+            BatchLimits(runtime.clock),
             lambda: self.is_paused,
         )
         self._local_context = replace(self._remote_context, at_once=1)
@@ -264,9 +316,11 @@ class Models:
         config, output = ProviderConfig(provider, params, self._allowance), embedding.Output(field.data_type, dimension)
         form = embedding.FORMS[provider](config, output, self._clock)
         endpoint = form.endpoint
+        applies_prompts = prompts.are_applied(params)
 
         async def call(texts: list[str], are_queries: bool) -> Vectors:
-            post = endpoint.post(form.body(texts, are_queries))
+            prompt = config.params.text(SEARCH_PROMPT if are_queries else INGESTION_PROMPT) if applies_prompts else ""
+            post = endpoint.post(form.body([prompt + text for text in texts], are_queries))
             return await self._calls.call(
                 endpoint.provider, post, lambda decode: as_vectors(form.rows(decode), len(texts), field)
             )
@@ -346,7 +400,10 @@ def embedding_provider(params: Mapping[str, str]) -> str:
         raise RequestError("the text embedding service provider parameter:[provider] was not found")
     if provider not in EMBEDDING_PROVIDERS:
         known = ", ".join(EMBEDDING_PROVIDERS)
-        raise RequestError(f"unsupported text embedding service provider: [{provider}] , list of supported [{known}]")
+        message = f"unsupported text embedding service provider: [{provider}] , list of supported [{known}]"
+        if url := _SERVE_OPENAI_API.get(provider):
+            message += f"; for {provider}, use the provider openai with its address as the url, such as {url}"
+        raise RequestError(message)
     return provider
 
 

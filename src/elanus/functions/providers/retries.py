@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from elanus.base.errors import OverloadedError
+from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import run_concurrently
@@ -43,6 +43,16 @@ _STATUS_HINTS: Final = METRICS.counter(
 )
 _REFUSED_KEY: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _RETRY_DELAY: Final = re.compile(r'"retryDelay"\s*:\s*"(\d+(?:\.\d+)?)s"')
+_NO_CREDIT: Final = re.compile(r'"(?:type|code)"\s*:\s*"insufficient_quota"')
+"""OpenAI sends this with status 429, though no wait cures it."""
+
+
+class ProviderTimeoutError(FunctionUnavailableError):
+    """A provider has not answered within `models.timeout_s`. It may answer for fewer texts."""
+
+
+class ProviderLimitError(OverloadedError):
+    """A provider has answered with status 429, without saying how long to wait. It may accept fewer texts."""
 
 
 class ProviderFailedError(FunctionUnavailableError):
@@ -123,7 +133,7 @@ class ProviderCalls:
             _STATUS_HINTS.of(provider.name, str(response.status)).inc()
             if response.status == HTTPStatus.OK:
                 return response.value  # type: ignore[return-value]  # `read` has made it
-            if not is_retryable_status(response.status):
+            if not is_retryable_status(response.status) or _NO_CREDIT.search(response.text):
                 refusal = ProviderRefusedError(failure(provider, response))
                 refusal.http_status = response.status
                 raise refusal
@@ -137,12 +147,20 @@ class ProviderCalls:
                 pause_s = max(pause_s, min(requested_s, RETRY_AFTER_S_MAX))  # some send 0 and then reject again
                 line.resumes_s = clock.monotonic_s() + pause_s
             if tries == TRIES_MAX or clock.monotonic_s() + pause_s >= deadline_s:
-                if response.status == HTTPStatus.TOO_MANY_REQUESTS:
-                    raise OverloadedError(failure(provider, response))
-                if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR and requested_s is None:
-                    raise ProviderFailedError(failure(provider, response))
-                raise FunctionUnavailableError(failure(provider, response))
+                raise self._classify(failure(provider, response), response, names_delay=requested_s is not None)
             await clock.sleep(pause_s)
+
+    def _classify(self, message: str, response: HttpResult[Any], *, names_delay: bool) -> ElanusError:
+        """Return the error of a call whose retries have ended with this response."""
+        if response.is_late:
+            return ProviderTimeoutError(
+                f"{message} after {self._within_s:g} s; if the model needs longer, raise the setting models.timeout_s"
+            )
+        if response.status == HTTPStatus.TOO_MANY_REQUESTS:
+            return OverloadedError(message) if names_delay else ProviderLimitError(message)
+        if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR and not names_delay:
+            return ProviderFailedError(message)
+        return FunctionUnavailableError(message)
 
 
 def is_retryable_status(status: int) -> bool:

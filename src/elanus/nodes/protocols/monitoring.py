@@ -142,6 +142,11 @@ class Monitoring(Protocol):
         ...
 
     @reads
+    async def applies_prompts(self) -> bool:
+        """Return whether a new function may have `apply_prompts`: not while an upgrade can be rolled back."""
+        ...
+
+    @reads
     async def segment_list(self, request: CollectionRequest) -> SegmentList: ...
     @reads
     async def slow_query_list(self, request: CollectionRequest) -> SlowQueryList:

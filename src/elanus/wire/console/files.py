@@ -118,7 +118,7 @@ async def _as_importer(
 
 async def _read(caller: RestCaller, job: Job, body: FileBody) -> ImportPlan:
     schema = encode((await caller.describe(body)).schema) if body.collection_name else None
-    *_, accepts_extra_inputs = await caller.perform("Connect", None)
+    _, _, accepts_extra_inputs, _ = await caller.perform("Connect", None)
     return msgspec.convert(await job.call("read_file", body, schema, accepts_extra_inputs), ImportPlan)
 
 

@@ -46,12 +46,12 @@ from elanus.model.schema import (
     DEFAULT_DATABASE,
     DEFAULT_PARTITION,
     DYNAMIC_FIELD_PROPERTY,
-    EXTRA_INPUTS,
     CollectionSchema,
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.schema_limits import HIGHEST_LIMITS
-from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, JOINS_INPUTS
+from elanus.nodes.cluster.function_support import require_function_support
+from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
@@ -149,8 +149,7 @@ class CollectionDdl(Service):
 
     def _check_protocol(self, schema: CollectionSchema) -> None:
         """Refuse what a proxy of the previous release has passed on unchecked, and would ignore."""
-        if any(function.extra_input_names for function in schema.functions):
-            self.leader.context.protocol.require(JOINS_INPUTS, EXTRA_INPUTS)
+        require_function_support(self.leader.context.protocol, schema)
 
     async def _new_collection(self, request: CreateCollectionRequest, database_id: int) -> Collection:
         leader = self.leader

@@ -17,6 +17,7 @@ from elanus.nodes.coordinator.jobs.index_backlog import GROWTH_S
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.status.backfills import BackfillStatus
 from elanus.nodes.coordinator.status.leases import oldest_lease, warn_of_lease
+from elanus.nodes.coordinator.status.models import warn_of_prompts
 from elanus.nodes.coordinator.status.plugins import plugin_warnings
 from elanus.nodes.coordinator.status.retention import first_death_ms, overdue_erasure, warn_of_erasure
 from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage
@@ -179,8 +180,9 @@ class CollectionStatus:
         return next(filter(None, failures), "")
 
     def warnings(self) -> Iterator[StatusWarning]:
-        """Yield the warnings of plug-ins, backfills, erasure, unloaded partitions and index builds."""
+        """Yield the warnings of plug-ins, prompts, backfills, erasure, unloaded partitions and index builds."""
         yield from plugin_warnings(self._record, self.summary.database)
+        yield from warn_of_prompts(self._record, self.summary.database)
         yield from warn_of_lease(self._leader, self._record, self.summary.oldest_lease)
         yield from self._backfills.warnings()
         yield from warn_of_erasure(self.summary)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from elanus.functions.parameters import lowercase_keys
 from elanus.meta.records import Collection
-from elanus.model import pooling
+from elanus.model import pooling, prompts
 from elanus.model.status import StatusWarning
 from elanus.nodes.protocols.monitoring import ProcessReport
 
@@ -51,6 +51,20 @@ def warn_of_pooling(
                 kind="model_pooling",
                 message=f"collection {database}.{record.name}: the function {function.name} {problem}",
                 advice=advice,
+                database=database,
+                collection=record.name,
+            )
+
+
+def warn_of_prompts(record: Collection, database: str) -> Iterator[StatusWarning]:
+    """Yield a warning for each function of the collection whose provider drops its prompts."""
+    for function in record.schema.functions:
+        if ignored := " and ".join(prompts.list_ignored(function)):
+            yield StatusWarning(
+                kind="prompts_ignored",
+                message=f"collection {database}.{record.name}: the function {function.name} ignores its {ignored}",
+                advice=f"Its vectors were made without prompts. To use them, add a function with {prompts.APPLY}=true "
+                "and a new field, and drop this one. Otherwise alter it to have no prompts.",
                 database=database,
                 collection=record.name,
             )

@@ -34,9 +34,10 @@ from elanus.model.requests import (
     FlushRequest,
     RenameCollectionRequest,
 )
-from elanus.model.schema import DEFAULT_DATABASE, EXTRA_INPUTS, CollectionSchema, FunctionSchema
+from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
-from elanus.nodes.cluster.protocol_version import JOINS_INPUTS, ClusterProtocol
+from elanus.nodes.cluster.function_support import require_function_support
+from elanus.nodes.cluster.protocol_version import APPLIES_PROMPTS, JOINS_INPUTS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
 from elanus.nodes.proxy.cache import CollectionCache
@@ -117,13 +118,15 @@ class CollectionDdl:
         return await pin_revision(function, existing, self._services.models)
 
     async def _try_functions(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
-        if any(function.extra_input_names for function in schema.functions):
-            self._protocol.require(JOINS_INPUTS, EXTRA_INPUTS)  # A coordinator of the previous release would store it.
+        require_function_support(self._protocol, schema)  # A coordinator of the previous release would store it.
         if not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY):
             await SchemaFunctions(schema, self._services).try_out()
 
     async def accepts_extra_inputs(self) -> bool:
         return self._protocol.active >= JOINS_INPUTS
+
+    async def applies_prompts(self) -> bool:
+        return self._protocol.active >= APPLIES_PROMPTS
 
     async def _properties_of(self, database: str) -> Mapping[str, str]:
         """Return a database's properties; empty if it does not exist."""

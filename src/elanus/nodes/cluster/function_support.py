@@ -1,0 +1,15 @@
+"""The protocol versions that the parameters of a function need, since an older node would ignore them."""
+
+from __future__ import annotations
+
+from elanus.model import prompts
+from elanus.model.schema import EXTRA_INPUTS, CollectionSchema
+from elanus.nodes.cluster.protocol_version import APPLIES_PROMPTS, JOINS_INPUTS, ClusterProtocol
+
+
+def require_function_support(protocol: ClusterProtocol, schema: CollectionSchema) -> None:
+    """Raise RequestError while a node that would ignore a parameter of the schema's functions may join the cluster."""
+    if any(function.extra_input_names for function in schema.functions):
+        protocol.require(JOINS_INPUTS, EXTRA_INPUTS)
+    if any(map(prompts.are_opted_in, schema.functions)):
+        protocol.require(APPLIES_PROMPTS, prompts.APPLY)

@@ -32,6 +32,7 @@ async def survive_loss(harness: BrokerHarness, lose: Callable[[str], Awaitable[N
     positions = [await writer.append([b"old"]) for _ in range(5)]
     assert not await log.find_loss(PCHANNEL)
     await log.truncate(PCHANNEL, positions[3])
+    await log.check_appends([PCHANNEL])  # After a mark, the owner reads its last message back.
     assert not await log.find_loss(PCHANNEL)
     name = log.topic_name(PCHANNEL)
     await lose(name)

@@ -6,12 +6,13 @@ import asyncio
 import socket
 import threading
 from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from confluent_kafka import KafkaError, KafkaException
+from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException
 
 from elanus.base.errors import OutcomeUnknownError, StorageError
 from elanus.base.runtime.interfaces import Runtime
@@ -116,6 +117,21 @@ def test_kafka_timeout_names_a_rejected_password(admin_errors: list[KafkaError])
     run(scenario)
 
 
+def test_kafka_negative_offset_is_no_answer() -> None:
+    def list_offsets(request: dict[Any, Any]) -> dict[Any, Future[Any]]:
+        reply = Future[Any]()
+        reply.set_result(SimpleNamespace(offset=OFFSET_INVALID))
+        return dict.fromkeys(request, reply)
+
+    async def scenario(runtime: Runtime) -> None:
+        broker = KafkaBroker(runtime, KafkaLocation(servers="unused", prefix="p"))
+        broker.admin.list_offsets = list_offsets
+        with pytest.raises(StorageError, match="has not reported its offsets"):
+            await KafkaTopic(broker, "t", 1000).beginning()
+
+    run(scenario)
+
+
 def test_redpanda_topic_is_judged_by_the_settings_that_redpanda_has() -> None:
     kafka_like = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
     settings = {**kafka_like, "redpanda.remote.write": "false", "write.caching": "false"}
@@ -153,6 +169,27 @@ def test_pulsar_admin_retries_incomplete_and_throttled_replies(first: bytes) -> 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=serve, daemon=True).start()
         run(scenario)
+
+
+def test_pulsar_admin_requests_leave_the_shared_threads_free(monkeypatch: pytest.MonkeyPatch) -> None:
+    may_answer = threading.Event()
+
+    def answer_late(*_: object) -> Any:
+        may_answer.wait(60)
+        return SimpleNamespace(status=404)
+
+    async def scenario(runtime: Runtime) -> None:
+        location = PulsarLocation(service_url="unused", admin_url="unused", namespace="a/b", prefix="p")
+        admin = PulsarAdmin(runtime, location)
+        polls = asyncio.gather(*(admin.bounds("a/b/t") for _ in range(100)))
+        await asyncio.sleep(0)
+        await runtime.compute.run_io(bool)
+        await runtime.compute.run_long_io(bool)
+        may_answer.set()
+        await polls
+
+    monkeypatch.setattr(PulsarAdmin, "_request", answer_late)
+    run(scenario)
 
 
 class SilentProducers:

@@ -22,7 +22,7 @@ from elanus.testing.conformance.wal import CASES, PCHANNEL, Case, Entry, confirm
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import UnsafeTopicError
 from elanus.wal.mq.pulsar import MESSAGE_BYTES_MAX, MESSAGES_READ_MAX, PulsarBroker
-from elanus.wal.mq.pulsar_admin import SUBSCRIPTION
+from elanus.wal.mq.pulsar_admin import SUBSCRIPTION, PulsarAdmin
 from elanus.wal.mq.pulsar_settings import PulsarLocation
 from tests.wal.broker_losses import report_retention, survive_loss
 from tests.wal.log_harness import BrokerHarness
@@ -169,7 +169,30 @@ async def an_expiry_on_a_topic_in_use_is_only_reported(harness: PulsarHarness) -
     await report_retention(harness, lambda: ask(harness, "POST", "messageTTL?messageTTL=3600"), "set messageTTL to 0")
 
 
+async def a_quota_that_holds_producers_is_only_reported(harness: PulsarHarness) -> None:
+    path = f"persistent/{harness.location.topic(PCHANNEL)}/backlogQuota?backlogQuotaType=message_age"
+
+    async def set_quota() -> None:
+        quota = {"limitTime": 3600, "policy": "producer_request_hold"}
+        await PulsarAdmin(harness.runtime, harness.location)._call("POST", path, quota)
+
+    await report_retention(harness, set_quota, "remove the backlog quota message_age")
+    await harness.restart()
+    await harness.log.open(PCHANNEL, 3, ORIGIN, confirmed)  # As a new store would.
+
+
+async def marks_in_a_new_ledger_are_no_loss(harness: PulsarHarness) -> None:
+    writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
+    await writer.append([b"old"])
+    await ask(harness, "PUT", "unload")
+    await harness.log.check_appends([PCHANNEL])
+    assert not await harness.log.find_loss(PCHANNEL)
+    await writer.append([b"new"])
+
+
 STORIES = [
+    a_quota_that_holds_producers_is_only_reported,
+    marks_in_a_new_ledger_are_no_loss,
     a_deleted_topic_is_found,
     a_cleared_backlog_is_found,
     an_expiry_on_a_topic_in_use_is_only_reported,

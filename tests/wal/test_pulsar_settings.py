@@ -6,7 +6,13 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from elanus.wal.mq.pulsar_settings import PulsarLocation, client_properties, pulsar_location, unsafe_retention
+from elanus.wal.mq.pulsar_settings import (
+    PulsarLocation,
+    client_properties,
+    find_stalling_quota,
+    pulsar_location,
+    unsafe_retention,
+)
 
 URL = "pulsar+ssl://one:6651,two:6651/acme/search/prod"
 FILE = """
@@ -95,7 +101,7 @@ def test_policies_that_retain_messages_are_accepted() -> None:
     [
         ("messageTTL", 60, "set messageTTL to 0"),
         ("subscriptionExpirationTime", 5, "set subscriptionExpirationTime to 0"),
-        ("backlogQuotaMap", quota("consumer_backlog_eviction", 60), "producer_request_hold"),
+        ("backlogQuotaMap", quota("consumer_backlog_eviction", 60), "remove the backlog quota message_age"),
         (
             "inactiveTopicPolicies",
             {"inactiveTopicDeleteMode": "delete_when_subscriptions_caught_up", "deleteWhileInactive": True},
@@ -105,3 +111,23 @@ def test_policies_that_retain_messages_are_accepted() -> None:
 )
 def test_lossy_policy_error_names_the_setting(policy: str, value: object, advice: str) -> None:
     assert advice in unsafe_retention({**KEEPS, policy: value})
+
+
+@pytest.mark.parametrize("policy", ["producer_request_hold", "producer_exception"])
+@pytest.mark.parametrize(
+    ("limits", "can_stall"),
+    [
+        ({"limitTime": 86_400, "limitSize": -1}, True),
+        ({"limitTime": -1, "limitSize": 999}, True),
+        ({"limit": 999}, True),
+        ({"limitTime": -1, "limitSize": 1000}, False),
+        ({"limitTime": 0, "limitSize": 0, "limit": 0}, False),
+        ({"limitTime": -1, "limitSize": -(1 << 30)}, False),
+    ],
+)
+def test_a_quota_that_can_stop_a_channel_is_named_but_not_refused(
+    policy: str, limits: dict[str, int], can_stall: bool
+) -> None:
+    policies = {**KEEPS, "backlogQuotaMap": {"some": {**limits, "policy": policy}}}
+    assert ("remove the backlog quota some" in find_stalling_quota(policies, 1000)) == can_stall
+    assert not unsafe_retention(policies)

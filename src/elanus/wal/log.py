@@ -65,6 +65,8 @@ class OpenReport:
     """Files of earlier opens that never served. Nothing in them is needed."""
     earlier_terms: int = 0
     """In an object store, the terms whose ends were looked up one by one. Only a truncation spares later opens that."""
+    hole: str = ""
+    """On a broker, where acknowledged records after `replay_from` are provably missing; empty if none are."""
 
 
 class LogWriter(Protocol):
@@ -265,7 +267,7 @@ class RestartableLog(Log, Protocol):
         ...
 
     async def find_unsafe_retention(self, pchannel: str) -> str:
-        """Return the topic's name and the settings by which the broker will delete records; empty if there are none."""
+        """Return the topic's name and the settings by which the broker will delete or refuse records, if any."""
         ...
 
     def topic_name(self, pchannel: str) -> str:

@@ -5,22 +5,35 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from elanus.app.admin.check_broker import find_open_fault
 from elanus.app.admin.rebuild import DataLossError, rebuild_meta
-from elanus.base.errors import ElanusError
+from elanus.base.errors import CorruptedError, ElanusError, OutcomeUnknownError, StorageError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.store import MetaStore
+from elanus.meta.catalog import fetch_channel
+from elanus.meta.records import SAVED_DEFINITION, Intent, SavedDefinition, encode
+from elanus.meta.store import Delete, MetaStore, Put
+from elanus.model.channel import Position, vchannel_name
 from elanus.model.status import StatusWarning
+from elanus.nodes.streaming.channel import Channel
+from elanus.nodes.streaming.channel_use import is_unused
+from elanus.nodes.streaming.flush import Flusher
+from elanus.nodes.streaming.ownership import ChannelOwnership
+from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.wal_loss import RETENTION_CHECK_S, WATCH_S
 from elanus.objects.store import ObjectStore, delete_all
 from elanus.testing.client import Client, rows
 from elanus.testing.fakes.faulty_broker import StoredTopic
 from elanus.testing.history import LogHistory
+from elanus.testing.sim.plan import Plan
 from elanus.testing.sim.scenario import VirtualCluster, simulate, simulate_unchecked
+from elanus.wal.append.pipelined import SLOTS_IN_FLIGHT_MAX
 from elanus.wal.mq.log import BrokerLog
+from elanus.wal.mq.truncations import read_truncation, write_truncation
 
 STREAMING = ("streaming-1", "streaming-2")
 RECOVERED_S = WATCH_S + 5
@@ -31,6 +44,7 @@ LOSSES: dict[str, Loss] = {
     "expired": lambda topic: topic.drop_oldest(len(topic.messages)),
     "oldest": lambda topic: topic.drop_oldest(len(topic.messages) - 2),
     "newest": lambda topic: topic.drop_newest(2),
+    "ledger end": lambda topic: topic.drop_ledger_end(2),
 }
 
 
@@ -73,6 +87,27 @@ class Store:
     async def warnings(self, kind: str) -> list[StatusWarning]:
         return [warning for warning in (await self.cluster.proxy.status_report()).warnings if warning.kind == kind]
 
+    async def wait_for_warning(self, kind: str) -> StatusWarning:
+        end_s = self.cluster.now_s() + 2 * RECOVERED_S
+        while not (found := await self.warnings(kind)):
+            assert self.cluster.now_s() < end_s, f"there is no warning {kind}"
+            await self.cluster.sleep(0.1)
+        return found[0]
+
+    @property
+    def channel(self) -> Channel:
+        """The channel on its owner."""
+        nodes = (self.cluster.shape.processes[name].streaming for name in STREAMING)
+        owner = next(node for node in nodes if node is not None and node.is_open(self.pchannel))
+        return owner._channels[self.pchannel].channel
+
+    async def add_collection(self, name: str) -> Store:
+        """Create a collection with unflushed rows. The cluster must have only one channel."""
+        other = Store(self.cluster, Client(self.cluster, name), self.pchannel)
+        await other.client.create(shard_count=1)
+        await other.write(UNFLUSHED)
+        return other
+
     async def restart(self) -> None:
         await self.cluster.stop()
         await self.cluster.start()
@@ -111,7 +146,15 @@ async def start_on_broker(cluster: VirtualCluster) -> None:
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("loss", "is_written"),
-    [("deleted", False), ("deleted", True), ("expired", False), ("oldest", True), ("newest", False), ("newest", True)],
+    [
+        ("deleted", False),
+        ("deleted", True),
+        ("expired", False),
+        ("oldest", True),
+        ("newest", False),
+        ("newest", True),
+        ("ledger end", False),
+    ],
 )
 def test_an_owner_saves_its_rows(loss: str, is_written: bool) -> None:
     async def scenario(cluster: VirtualCluster) -> None:
@@ -136,6 +179,195 @@ def test_an_owner_saves_its_rows(loss: str, is_written: bool) -> None:
         assert await store.keys() == [*expected, *LATER]
 
     simulate(scenario, log_on_broker=True)
+
+
+@pytest.mark.extended
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_an_append_that_comes_before_the_watch_does_not_hide_a_loss(replicas: int) -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        if replicas > 1:
+            await start_on_broker(cluster)
+        store = await Store.fill(cluster, replicas=replicas)
+        LOSSES["ledger end"](store.topic)
+        await store.write(LATER)
+        await store.wait_for_warning("wal_records_lost")
+        await store.restart()
+        assert await store.keys() == [*FLUSHED, *UNFLUSHED, *LATER]
+
+    if replicas > 1:
+        # A follower that had read the lost records accepts the failed append, which the final checks count as lost.
+        simulate_unchecked(scenario)
+    else:
+        simulate(scenario, log_on_broker=True)
+
+
+def use_plan(monkeypatch: pytest.MonkeyPatch, **options: int) -> None:
+    monkeypatch.setattr("elanus.testing.sim.scenario.Plan", partial(Plan, **options))
+
+
+@pytest.mark.extended
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("loss", ["ledger end", "deleted", "newest"])
+def test_an_owner_saves_open_deferred_and_dormant_shards(loss: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def leave_deferred(*_: object) -> None:
+        pass
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        await start_on_broker(cluster)
+        store = await Store.fill(cluster)
+        dormant = await store.add_collection("dormant")
+        await dormant.client.flush()
+        await dormant.client.release()
+        await cluster.sleep(cluster.shape.plan.growing_idle_s + 1)  # A second manifest ends its need of the WAL.
+        deferred = await store.add_collection("deferred")
+        await deferred.client.release()
+        with monkeypatch.context() as patch:
+            patch.setattr(ChannelOwnership, "_recover_in_background", leave_deferred)
+            await store.restart()
+            await store.write(LATER)
+            channel = store.channel
+            assert (len(channel.shards), len(channel.deferred), len(channel.dormant)) == (1, 1, 1)
+            assert all(shard.records for shard in channel.deferred.values())
+            LOSSES[loss](store.topic)
+            await store.wait_for_warning("wal_records_lost")
+            await cluster.stop()
+        await cluster.start()
+        assert await store.keys() == [*FLUSHED, *UNFLUSHED, *LATER]
+        for other in (dormant, deferred):
+            await other.client.load()
+            assert await other.keys() == [*UNFLUSHED]
+
+    use_plan(monkeypatch, pchannel_count=1, eager_shards_max=0, open_shards_max=2)
+    simulate_unchecked(scenario)
+
+
+@pytest.mark.extended
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("loss", ["ledger end", "deleted", "newest"])
+def test_the_loss_of_a_quarantined_shards_records_needs_consent(loss: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise CorruptedError("cannot apply")
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        await start_on_broker(cluster)
+        store = await Store.fill(cluster)
+        quarantined = await store.add_collection("quarantined")
+        with monkeypatch.context() as patch, pytest.raises(OutcomeUnknownError, match="quarantined"):
+            patch.setattr(Shard, "apply", fail)
+            await quarantined.write(range(1))
+        LOSSES[loss](store.topic)
+        await cluster.sleep(RECOVERED_S)
+        assert not await store.warnings("wal_records_lost")
+        assert "quarantined" in (await store.wait_for_warning("channel_unowned")).message
+        await cluster.stop()
+        cluster.shape.log_history = LogHistory()
+        await store.rebuild(allow_data_loss=True)
+        await cluster.start()
+        assert await store.keys() == [*FLUSHED, *UNFLUSHED]
+
+    use_plan(monkeypatch, pchannel_count=1)
+    simulate_unchecked(scenario)
+
+
+@pytest.mark.extended
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("loss", ["deleted", "ledger end"])
+def test_the_wal_restarts_only_after_a_flush_has_succeeded(loss: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(*_: object, **__: object) -> None:
+        raise StorageError("the object store does not answer")
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        await start_on_broker(cluster)
+        store = await Store.fill(cluster)
+        with monkeypatch.context() as patch:
+            patch.setattr(Flusher, "flush", fail)
+            LOSSES[loss](store.topic)
+            with suppress(ElanusError):  # So the open finds the loss before the watch has suspected it.
+                await store.client.upsert(rows([1]))
+            await cluster.sleep(RECOVERED_S)
+            assert not await store.warnings("wal_records_lost")
+        await store.wait_for_warning("wal_records_lost")
+        await store.restart()
+        assert await store.keys() == [*FLUSHED, *UNFLUSHED]
+
+    simulate_unchecked(scenario)
+
+
+@pytest.mark.extended
+def test_a_proven_hole_without_an_owner_is_a_warning() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        await start_on_broker(cluster)
+        store = await Store.fill(cluster)
+        lost = len(store.topic.messages)
+        await store.write(range(100, 101 + SLOTS_IN_FLIGHT_MAX))
+        await cluster.stop()
+        del store.topic.offsets[lost], store.topic.messages[lost]
+        cluster.shape.log_history = LogHistory()
+        await cluster.start()
+        assert store.pchannel in (await store.wait_for_warning("wal_writes_lost")).message
+        await store.write(LATER)
+        assert await store.keys() == [*FLUSHED, *UNFLUSHED, *LATER]
+
+    simulate_unchecked(scenario)
+
+
+@pytest.mark.extended
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("had_shard", [True, False])
+def test_a_lost_topic_that_nothing_needs_starts_again(had_shard: bool) -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        await start_on_broker(cluster)
+        store = await Store.fill(cluster)
+        wide = Client(cluster, "wide")
+        if had_shard:
+            await wide.create(shard_count=2)
+            await wide.upsert(rows(LATER))
+            await wide.drop()
+        await cluster.sleep(RETENTION_CHECK_S)
+        await cluster.stop()
+        (unused,) = cluster.shape.broker.topics.keys() - {store.pchannel}
+        cluster.shape.broker.topics[unused].recreate()
+        cluster.shape.log_history = LogHistory()
+        await cluster.start()
+        assert f"{unused}, which had no shard" in (await store.wait_for_warning("wal_records_lost")).message
+        await wide.create(shard_count=2)
+        await wide.upsert(rows(FLUSHED))
+        await store.restart()
+        assert sorted(await wide.ids()) == [*FLUSHED]
+        await cluster.stop()
+        await store.rebuild()
+        await cluster.start()
+        assert sorted(await wide.ids()) == [*FLUSHED]
+
+    simulate_unchecked(scenario)
+
+
+@pytest.mark.slow
+def test_a_channel_is_in_use_if_a_shard_or_ddl_may_be_in_it() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        await start_on_broker(cluster)
+        store = await Store.fill(cluster)
+        (unused,) = cluster.shape.broker.topics.keys() - {store.pchannel}
+        await cluster.stop()
+
+        async def command(runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
+            used, record = await fetch_channel(meta, store.pchannel), await fetch_channel(meta, unused)
+            assert not await is_unused(meta, objects, used)
+            saved = await meta.get(SAVED_DEFINITION)
+            creation = Intent(intent_id=1, kind="", collection_id=7, body=vchannel_name(unused, 7, 0).encode())
+            for obstacle in (creation, Intent(intent_id=1, kind="restore"), SavedDefinition(number=0)):
+                await meta.transact((), (Put(obstacle.key, encode(obstacle)),))
+                assert not await is_unused(meta, objects, record)
+                await meta.transact((), (Delete(creation.key), Put(saved.key, saved.value)))
+                assert await is_unused(meta, objects, record)
+            later = replace(await read_truncation(objects, unused), position=Position(99, 0))
+            await write_truncation(runtime, objects, unused, later)
+            assert not await is_unused(meta, objects, record), "the meta store is an older copy"
+
+        await cluster.operate(command)
+
+    simulate_unchecked(scenario)
 
 
 def test_a_broker_that_does_not_answer_is_no_loss() -> None:

@@ -23,6 +23,7 @@ from elanus.app.config.object_store_urls import open_objects as open_objects  # 
 from elanus.app.config.object_store_urls import remote_location as remote_location
 from elanus.app.config.object_store_urls import same_log as same_log
 from elanus.base.errors import StorageError
+from elanus.base.limits import GIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.meta.etcd import open_etcd
@@ -68,10 +69,12 @@ def open_log(
     *,
     may_merge: Callable[[], bool] = lambda: False,
     events: Events = QUIET,
+    backlog_bytes: int = GIB,
 ) -> SharedLog:
     """Create the WAL for a URL; `objects` must have been probed. Raises StoreUrlError or StoreRefusesError.
 
-    No broker is contacted until the first pchannel is opened. `may_merge` and `events` are for `ObjectLog`.
+    No broker is contacted until the first pchannel is opened. `may_merge` and `events` are for `ObjectLog`, and
+    `backlog_bytes` is for `PulsarBroker`.
     """
     parts = split_url(url)
     if parts.scheme == "store":
@@ -79,7 +82,7 @@ def open_log(
     if parts.scheme == "kafka":
         return BrokerLog(runtime, KafkaBroker(runtime, kafka_location(url, environment)))
     if parts.scheme in PULSAR_SCHEMES:
-        return BrokerLog(runtime, PulsarBroker(runtime, _pulsar_location(runtime, parts, environment)))
+        return BrokerLog(runtime, PulsarBroker(runtime, _pulsar_location(runtime, parts, environment), backlog_bytes))
     raise StoreUrlError(f"{url}: a log is store://, kafka:// or pulsar://")
 
 

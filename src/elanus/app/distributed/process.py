@@ -155,6 +155,7 @@ class Node:
             objects,
             may_merge=lambda: True,
             events=host.events,
+            backlog_bytes=settings.log.bytes_max,
         )
         context = ProcessContext(
             host.runtime,

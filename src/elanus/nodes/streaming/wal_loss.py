@@ -10,7 +10,11 @@ The owner has every unflushed row in memory, so it can do without those records 
    acknowledged before, and the term is above every earlier one, so no later replay misses or skips a record.
 
 Any other node cannot know what the lost records held, and does not open the channel. A follower first flushes the rows
-that it has. `elanus rebuild` then accepts the loss.
+that it has. `elanus rebuild` then accepts the loss. There are two exceptions:
+
+- If nothing can need the lost records (`channel_use`), the open fails, and the next one restarts the WAL.
+- Records that are missing only from the end of a term look like appends that failed, so the channel opens. It gets a
+  warning if later messages prove the loss (`wal.mq.holes`).
 
 Release 0.6.0 went on without notice after a topic had lost only its newest, flushed records. A channel without a
 truncation record may come from there, so such a topic is opened, and a no-op record moves its end past the manifests.
@@ -33,6 +37,7 @@ from elanus.meta.store import Compare
 from elanus.model.channel import ORIGIN, Position, pchannel_of
 from elanus.model.status import StatusWarning
 from elanus.nodes.streaming.channel import Channel
+from elanus.nodes.streaming.channel_use import is_unused
 from elanus.nodes.streaming.flush import Flusher, Storage
 from elanus.nodes.streaming.flush_scheduler import FLUSHES_AT_ONCE
 from elanus.nodes.streaming.open_channel import OpenChannel
@@ -49,7 +54,7 @@ WATCH_S: Final = 3.0
 RETENTION_CHECK_S: Final = 10.0
 """The time between two requests for a topic's settings."""
 LOSS_WARNING_S: Final = 24 * 3600.0
-"""How long the status mentions a loss that cost no row."""
+"""How long the status mentions a loss after which the channel has opened."""
 
 
 class WalLossGuard:
@@ -72,34 +77,32 @@ class WalLossGuard:
         self._recovery = recovery
         self._flusher = flusher
         self._truncator = truncator
-        self._losses: dict[str, tuple[str, float]] = {}
-        """By pchannel, the last loss that a restart has overcome, and when."""
+        self._losses: dict[tuple[str, str], tuple[StatusWarning, float]] = {}
+        """By pchannel and kind, the warning about the last loss, and when it was found."""
+        self._unused_losses: dict[str, tuple[int, str]] = {}
+        """By pchannel, the term whose open has failed for records that nothing needs, and its error."""
         self._unsafe_retentions: dict[Channel, str] = {}
         self._short_topics: set[str] = set()
         """The pchannels that are being opened although their topic ends before a manifest."""
 
     def list_warnings(self) -> list[StatusWarning]:
-        """Return the warnings about recent losses, and about retentions that will cause one."""
+        """Return the warnings about recent losses, and about settings that will cause one or stop a channel."""
         since_s = self._clock.monotonic_s() - LOSS_WARNING_S
-        warnings = [
-            StatusWarning(
-                kind="wal_records_lost",
-                message=f"the broker lost records of {pchannel}, whose rows were flushed from memory: {loss}",
-                advice="No row was lost, but a crash at that time would have lost some. Find out what deleted them.",
-            )
-            for pchannel, (loss, at_s) in self._losses.items()
-            if at_s > since_s
-        ]
+        warnings = [warning for warning, at_s in self._losses.values() if at_s > since_s]
         warnings += [
             StatusWarning(
                 kind="wal_retention_unsafe",
                 message=reason,
-                advice="Change the setting. Until then, a streaming node that crashes may lose acknowledged writes.",
+                advice="Change the setting. Until then, writes may stop, or be lost if a streaming node crashes.",
             )
             for channel, reason in self._unsafe_retentions.items()
             if reason and not channel.is_closed
         ]
         return warnings
+
+    def _note_loss(self, pchannel: str, *, kind: str, message: str, advice: str) -> None:
+        warning = StatusWarning(kind=kind, message=message, advice=advice)
+        self._losses[pchannel, kind] = warning, self._clock.monotonic_s()
 
     # --- watching ---------------------------------------------------------------------------------------------------
     def watch(self, owned: OpenChannel) -> None:
@@ -155,23 +158,49 @@ class WalLossGuard:
     ) -> tuple[LogWriter, ChannelRecords]:
         """Open the WAL under the record's term. Return its writer, and the record with the start of the replay.
 
-        Raises RecordsLostError if records are missing. If this node is the previous owner, its next call succeeds.
+        Raises RecordsLostError if records are missing. If this node is the previous owner, or nothing needs them, its
+        next call succeeds.
         """
         channel, term, guard = owned.channel, record.owner.record.term, owns(record.owner)
+        failed_term, unused_loss = self._unused_losses.pop(channel.pchannel, (0, ""))
+        if unused_loss and term == failed_term + 1:  # No other node has opened the channel in between.
+            channel.stamps.raise_floor(record.replay_from.record.timestamp)
+            channel.write_ages.restore(record.replay_from.record)
+            return await self._restart(owned, record, confirm, f"which had no shard: {unused_loss}")
         if owned.suspected_loss or owned.confirmed_loss:
             await self._flush_all(channel, guard, term)
         if owned.confirmed_loss:
-            return await self._restart(owned, record, confirm)
+            outcome = f"whose rows were flushed from memory: {owned.confirmed_loss}"
+            return await self._restart(owned, record, confirm, outcome)
         try:
             writer = await self._open_whole(channel, record, confirm)
         except (CorruptedError, UnsafeTopicError) as error:
             if isinstance(error, RecordsLostError) and owned.owner is not None:
                 self._events.error("wal.records_lost", pchannel=channel.pchannel, error=error.message)
                 owned.confirmed_loss = owned.suspected_loss or error.message
+            elif isinstance(error, RecordsLostError):
+                await self._plan_restart_if_unused(record, error)
             await self._flush_all(channel, guard, term)
             raise
         owned.suspected_loss = ""
+        if writer.report.hole:
+            self._warn_of_hole(channel.pchannel, f"{self._log.topic_name(channel.pchannel)} {writer.report.hole}")
         return writer, record
+
+    async def _plan_restart_if_unused(self, record: ChannelRecords, error: RecordsLostError) -> None:
+        """Have the next term restart the WAL if nothing needs it. The failed open has used up this term."""
+        if await is_unused(self._storage.meta, self._storage.objects, record):
+            owner = record.owner.record
+            self._unused_losses[owner.name] = owner.term, error.message
+
+    def _warn_of_hole(self, pchannel: str, hole: str) -> None:
+        self._events.error("wal.writes_lost", pchannel=pchannel, error=hole)
+        self._note_loss(
+            pchannel,
+            kind="wal_writes_lost",
+            message=f"the broker lost acknowledged records of {pchannel}, whose owner has stopped too: {hole}",
+            advice="Repeat that owner's last writes, from the loss until it stopped. Find out what deleted them.",
+        )
 
     async def _open_whole(self, channel: Channel, record: ChannelRecords, confirm: Confirm) -> LogWriter:
         """Open the WAL, and check that it has its start of replay, and all that this node applied or owners flushed."""
@@ -194,16 +223,24 @@ class WalLossGuard:
         return writer
 
     async def _restart(
-        self, owned: OpenChannel, record: ChannelRecords, confirm: Confirm
+        self, owned: OpenChannel, record: ChannelRecords, confirm: Confirm, outcome: str
     ) -> tuple[LogWriter, ChannelRecords]:
-        """Give up the WAL's records, which manifests must cover. Raises QuarantinedError if a shard still needs one."""
+        """Give up the WAL's records, which manifests must cover. Raises QuarantinedError if a shard still needs one.
+
+        `outcome` is what the warning says of the channel.
+        """
         channel = owned.channel
         for shard in channel.shards.values():
             if shard.has_unflushed and not shard.dropped:
                 shard.check_quarantine()
         writer = await self._log.restart(channel.pchannel, record.owner.record.term, confirm)
         record = await self._start_replay_at_noop(channel, record, writer)
-        self._losses[channel.pchannel] = owned.confirmed_loss, self._clock.monotonic_s()
+        self._note_loss(
+            channel.pchannel,
+            kind="wal_records_lost",
+            message=f"the broker lost records of {channel.pchannel}, {outcome}",
+            advice="No row was lost, but a crash with unflushed rows would have lost some. Find out what deleted them.",
+        )
         owned.suspected_loss = owned.confirmed_loss = ""
         self._events.warning("wal.restarted", pchannel=channel.pchannel, term=writer.term)
         return writer, record
@@ -213,8 +250,8 @@ class WalLossGuard:
 
         An unused channel gets a start of replay that only its own topic has, since any empty one has the origin.
         """
-        is_unused = not (channel.shards or channel.deferred or channel.dormant or channel.retained_ddl_records)
-        if is_unused and record.replay_from.record.position == ORIGIN:
+        is_empty = not (channel.shards or channel.deferred or channel.dormant or channel.retained_ddl_records)
+        if is_empty and record.replay_from.record.position == ORIGIN:
             await self._start_replay_at_noop(channel, record, writer)
         elif channel.pchannel in self._short_topics:
             await _append_noop(channel, writer)

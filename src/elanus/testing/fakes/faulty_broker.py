@@ -66,6 +66,11 @@ class StoredTopic:
         self.next = self.offsets[-count]
         del self.offsets[-count:], self.messages[-count:]
 
+    def drop_ledger_end(self, count: int) -> None:
+        """Lose the last messages and go on in a new run of offsets, as Pulsar does after a power failure."""
+        self.drop_newest(count)
+        self.next = Offset(self.next.run + 1, 0)
+
     def recreate(self) -> None:
         """Delete the topic and create it again."""
         self.offsets, self.messages = [], []
@@ -76,6 +81,11 @@ class StoredTopic:
     def beginning(self) -> Offset:
         """The offset of the first message."""
         return self.offsets[0] if self.offsets else self.next
+
+    @property
+    def end(self) -> Offset:
+        """The offset after the last message. A new run counts only once it has one."""
+        return Offset(self.offsets[-1].run, self.offsets[-1].number + 1) if self.offsets else self.next
 
 
 StoredTopics = dict[str, StoredTopic]
@@ -156,7 +166,7 @@ class HostileTopic:
 
     async def bounds(self) -> tuple[Offset, Offset] | None:
         await self._travel()
-        return (self._stored.beginning, self._stored.next) if self.incarnation == self._stored.incarnation else None
+        return (self._stored.beginning, self._stored.end) if self.incarnation == self._stored.incarnation else None
 
     async def unsafe_retention(self) -> str:
         await self._travel()

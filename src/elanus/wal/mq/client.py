@@ -96,7 +96,7 @@ class WatchableTopic(Protocol):
         ...
 
     async def unsafe_retention(self) -> str:
-        """Return by which settings the broker deletes messages, and what to set; empty if it deletes none."""
+        """Return by which settings the broker will delete or refuse messages, and what to set; else empty."""
         ...
 
 

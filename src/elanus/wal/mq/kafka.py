@@ -426,7 +426,10 @@ class KafkaTopic:
     async def _find_offset(self, spec: Any) -> Offset:
         partition = self._partition()
         request = self._broker.admin.list_offsets({partition: spec})
-        return Offset(0, (await self._broker.await_result(request[partition])).offset)
+        number = (await self._broker.await_result(request[partition])).offset
+        if number < 0:  # The client reports this, and no error, if its request to the partition's leader has failed.
+            raise StorageError(f"{self.name}: the partition's leader has not reported its offsets")
+        return Offset(0, number)
 
     def read(self, start: Offset) -> KafkaReader:
         return KafkaReader(self._broker, self._partition(start.number))

@@ -18,7 +18,8 @@ Truncation cuts at entry boundaries. The first retained message is an accepted o
 are needed, so a reader that starts there knows the term and that nothing is missing.
 
 A broker may also lose messages, by an operator's mistake. Step 3 then fails. An owner that has flushed all that it had
-may `restart` the log, which omits that step (`nodes.streaming.wal_loss`).
+may `restart` the log, which omits that step (`nodes.streaming.wal_loss`). A loss from the middle of a term does not
+fail step 3, but the open reports it where it can be proven (`holes`).
 
 Races that are handled:
 
@@ -41,8 +42,10 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.wal.log import Confirm, Extent, OpenReport, RecordsLostError, TruncatedError
 from elanus.wal.mq.client import Broker, FirstMessage, Offset, Topic, WatchableTopic, find_topic
-from elanus.wal.mq.fencing import CUT, RESTART, WHOLE, FencingState, Kind
+from elanus.wal.mq.fencing import CUT, RESTART, WHOLE, Claim, FencingState, Kind
 from elanus.wal.mq.follower import BrokerFollower
+from elanus.wal.mq.format import decode_message
+from elanus.wal.mq.holes import HoleFinder
 from elanus.wal.mq.probes import BrokerProbes
 from elanus.wal.mq.reader import (
     Entry,
@@ -113,6 +116,9 @@ class _OpenState:
     """The last entry in the term of `replay_from`."""
     knows_term: bool = False
     """Whether that term was opened in this log, even if it has no record."""
+    own_claim: Claim | None = None
+    """That of the last message that the open read, which it had appended itself."""
+    hole: str = ""
     messages: int = 0
     bytes_read: int = 0
     buffered_bytes_max: int = REPLAY_CACHE_BYTES_MAX
@@ -185,8 +191,8 @@ class BrokerLog:
         newer = self._writers.get(pchannel)
         if newer is not None and newer.term > term:
             raise FencedError(f"{pchannel}: term {term} was fenced by term {newer.term} while it was opening")
-        report = OpenReport(files=opened.messages, bytes_read=opened.bytes_read)
-        ownership = Ownership(self._runtime, topic, standing, own)
+        report = OpenReport(files=opened.messages, bytes_read=opened.bytes_read, hole=opened.hole)
+        ownership = Ownership(self._runtime, topic, standing, own, opened.own_claim)
         writer = BrokerWriter(
             self._runtime, pchannel, ownership, topic, (end, report), opened.landmarks.add, watch=self._probes.watch
         )
@@ -210,6 +216,7 @@ class BrokerLog:
     async def _count(self, own: Offset, opened: _OpenState) -> FencingState:
         topic, beginning = opened.topic, opened.beginning
         counting = EntryAssembler(topic.name, CUT if beginning.cut else WHOLE)
+        holes = HoleFinder(opened.replay_from.term)
         async with aclosing(messages_through(topic, beginning.offset, own)) as messages:
             async for offset, data in messages:
                 opened.first_offset = opened.first_offset or offset
@@ -219,6 +226,10 @@ class BrokerLog:
                 entry = counting.take(offset, data)
                 if entry is not None:
                     opened.saw(entry)
+                message = decode_message(data, topic.name)
+                holes.take(message, counting.standing)
+                opened.own_claim = message.claim
+        opened.hole = holes.describe_loss()
         return counting.standing
 
     async def _last_record(self, pchannel: str, topic: Topic, entry: Entry | None) -> Position | None:
@@ -250,7 +261,7 @@ class BrokerLog:
         needed = opened.landmarks.at_or_below(batch_start(opened.needed_from)) or opened.first_offset
         if needed is not None and first > needed:
             return f"{topic.name} has lost its oldest messages"
-        if end <= last:
+        if await writer.has_lost_last(last, end):
             return f"{topic.name} has lost its newest messages"
         return ""
 

@@ -27,7 +27,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, UnavailableError, suppress_transient
-from elanus.base.limits import MIB
+from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.retry import retry
@@ -59,8 +59,12 @@ _BACKOFF_MAX_S: Final = 1.0
 class PulsarBroker:
     """A `Broker` for the topics of a Pulsar namespace."""
 
-    def __init__(self, runtime: Runtime, location: PulsarLocation) -> None:
-        """Create the client. Raises MissingLibraryError, or StoreRefusesError if a TLS file is missing or invalid."""
+    def __init__(self, runtime: Runtime, location: PulsarLocation, backlog_bytes: int = GIB) -> None:
+        """Create the client. Raises MissingLibraryError, or StoreRefusesError if a TLS file is missing or invalid.
+
+        `backlog_bytes` is how much a topic may have to retain.
+        """
+        self._backlog_bytes = backlog_bytes
         self._runtime = runtime
         self._location = location
         self._admin = PulsarAdmin(runtime, location)
@@ -80,7 +84,7 @@ class PulsarBroker:
     def _shared_topic(self, pchannel: str) -> PulsarTopic:
         if pchannel not in self._topics:
             path = self._location.topic(pchannel)
-            self._topics[pchannel] = PulsarTopic(self._runtime, self._client, self._admin, path)
+            self._topics[pchannel] = PulsarTopic(self._runtime, self._client, self._admin, path, self._backlog_bytes)
         return self._topics[pchannel]
 
 
@@ -97,12 +101,15 @@ class PulsarTopic:
 
     message_bytes_max = MESSAGE_BYTES_MAX
 
-    def __init__(self, runtime: Runtime, client: _Client, admin: PulsarAdmin, path: str) -> None:
+    def __init__(
+        self, runtime: Runtime, client: _Client, admin: PulsarAdmin, path: str, backlog_bytes: int = GIB
+    ) -> None:
         self.name = f"persistent://{path}"
         self._runtime = runtime
         self._client = client
         self._admin = admin
         self._path = path
+        self._backlog_bytes = backlog_bytes
         self._producer: _Producer | None = None
         self._connecting = False
         self._watching = False
@@ -126,7 +133,7 @@ class PulsarTopic:
         return await self._admin.bounds(self._path)
 
     async def unsafe_retention(self) -> str:
-        return await self._admin.unsafe_retention(self._path)
+        return await self._admin.find_harmful_policy(self._path, self._backlog_bytes)
 
     def read(self, start: Offset) -> PulsarReader:
         return PulsarReader(self._runtime, self._client, self, start)

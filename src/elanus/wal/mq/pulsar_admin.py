@@ -3,6 +3,8 @@
 A topic retains the messages that its subscriptions have not consumed. So each topic gets a subscription without
 consumers, `SUBSCRIPTION`, before its first message, and truncation moves that cursor. Policies that would delete
 messages anyway are rejected (`unsafe_retention`).
+
+Requests block threads of their own, so that a slow admin API delays nothing but them.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import ssl
+import weakref
 from http.client import HTTPException
 from typing import Any, Final, NamedTuple
 from urllib.error import HTTPError
@@ -21,13 +24,16 @@ import msgspec
 from elanus.base.errors import ElanusError, StorageError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.thread_pools import ThreadPool
 from elanus.objects.remote import StoreRefusesError
 from elanus.wal.mq.client import FirstMessage, Offset, UnsafeTopicError
-from elanus.wal.mq.pulsar_settings import PulsarLocation, unsafe_retention
+from elanus.wal.mq.pulsar_settings import PulsarLocation, find_stalling_quota, unsafe_retention
 
 SUBSCRIPTION: Final = "replay"
 CALL_WITHIN_S: Final = 30.0
 """Retry deadline, which covers a topic's move between brokers or a broker restart."""
+REQUESTS_AT_ONCE: Final = 32
+"""Enough for the polls of the default number of channels, with room for an open."""
 _REQUEST_S: Final = 15.0
 _BACKOFF_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
@@ -51,6 +57,8 @@ class PulsarAdmin:
         self._runtime = runtime
         self._location = location
         self._opener = build_opener(ProxyHandler({}), _SameRequest(), HTTPSHandler(context=_trust(location)))
+        self._threads = ThreadPool("pulsar-admin", REQUESTS_AT_ONCE)
+        weakref.finalize(self, self._threads.close)
 
     async def make_topic(self, topic: str) -> None:
         """Create the topic if needed and check its retention policies. Raises UnsafeTopicError or StorageError."""
@@ -78,11 +86,19 @@ class PulsarAdmin:
 
     async def unsafe_retention(self, topic: str) -> str:
         """Return by which policy the topic may lose messages, and what to set; empty if there is none."""
+        return unsafe_retention(await self._fetch_policies(topic))
+
+    async def find_harmful_policy(self, topic: str, backlog_bytes: int) -> str:
+        """Like `unsafe_retention`, but also name a quota that stops a topic before it retains `backlog_bytes`."""
+        policies = await self._fetch_policies(topic)
+        return unsafe_retention(policies) or find_stalling_quota(policies, backlog_bytes)
+
+    async def _fetch_policies(self, topic: str) -> dict[str, Any]:
         paths = [f"persistent/{topic}/{policy}?applied=true" for policy in _TOPIC_POLICIES]
         replies = await asyncio.gather(*(self._call("GET", path) for path in paths))
         policies = dict(zip(_TOPIC_POLICIES, (reply.body for reply in replies), strict=True))
         policies["subscriptionExpirationTime"] = await self._expiration_minutes()
-        return unsafe_retention(policies)
+        return policies
 
     async def _expiration_minutes(self) -> int:
         """Return the time after which a subscription without consumers is deleted; 0 for never."""
@@ -136,7 +152,7 @@ class PulsarAdmin:
         deadline_s = self._runtime.clock.monotonic_s() + CALL_WITHIN_S
         backoff = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         while True:
-            reply = await self._runtime.compute.run_io(self._request, method, url, body)
+            reply = await self._threads.run(self._request, method, url, body)
             if 200 <= reply.status < 300 or reply.status in but:
                 return reply
             if 300 <= reply.status < 500 and reply.status not in _RETRIED:

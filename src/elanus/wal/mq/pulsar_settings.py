@@ -114,11 +114,26 @@ def unsafe_retention(policies: Mapping[str, Any]) -> str:
     for name, quota in (policies.get("backlogQuotaMap") or {}).items():
         limits = [quota.get(limit) or -1 for limit in ("limit", "limitSize", "limitTime")]
         if quota.get("policy") == "consumer_backlog_eviction" and max(limits) > 0:
-            return f"old messages are evicted: set the policy of the backlog quota {name} to producer_request_hold"
+            return f"old messages are evicted: remove the backlog quota {name}"
     inactive = policies.get("inactiveTopicPolicies") or {}
     if (
         inactive.get("deleteWhileInactive")
         and inactive.get("inactiveTopicDeleteMode") != "delete_when_no_subscriptions"
     ):
         return "idle topics are deleted: set inactiveTopicDeleteMode to delete_when_no_subscriptions"
+    return ""
+
+
+def find_stalling_quota(policies: Mapping[str, Any], backlog_bytes: int) -> str:
+    """Return which backlog quota can stop the appends to a topic, or "" if none can. Such a topic loses nothing.
+
+    A channel retains up to `backlog_bytes`. It always retains its last entry, which only a later append releases, so
+    an idle one exceeds any limit on age, and stays above it.
+    """
+    for name, quota in (policies.get("backlogQuotaMap") or {}).items():
+        size_bytes = quota.get("limitSize", quota.get("limit")) or -1
+        if (quota.get("limitTime") or -1) > 0:
+            return f"writes stop once the channel has been idle: remove the backlog quota {name}"
+        if 0 < size_bytes < backlog_bytes:
+            return f"writes stop at {size_bytes:,} bytes, which is below log.bytes_max: remove the backlog quota {name}"
     return ""

@@ -4,12 +4,15 @@ The owner applies the rule in `fencing` to its topic like every reader, but need
 offsets are consecutive. After a gap in the offsets it reads the gap, and the rule decides. An accepted message is
 acknowledged. If a higher term was opened first, the message is certainly not in the log and never will be. Any other
 case ends the writer with an unknown outcome (`append.pipelined`).
+
+A gap must begin with the last message that the owner has processed. A broker that has lost it goes on in a new ledger,
+or gives its offset to another message, and no replay would accept what the owner appends after that.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from typing import TYPE_CHECKING, Final
 
@@ -34,10 +37,14 @@ GAP_WITHIN_S: Final = 30.0
 class Ownership:
     """The acceptance rule as the owner of `term` applies it. `last` is the last message processed."""
 
-    def __init__(self, runtime: Runtime, topic: Topic, standing: FencingState, last: Offset) -> None:
+    def __init__(
+        self, runtime: Runtime, topic: Topic, standing: FencingState, last: Offset, last_claim: Claim | None = None
+    ) -> None:
         self.term = standing.term
         self.standing = standing
         self.last = last
+        self._last_claim = last_claim
+        """What the message at `last` says, if that is known."""
         self._runtime = runtime
         self._topic = topic
         self._counted: dict[int, Offset] = {}
@@ -59,12 +66,30 @@ class Ownership:
 
     async def _read_gap(self, through: Offset) -> None:
         async with aclosing(messages_through(self._topic, self.last, through)) as messages:
+            await self._expect_last(messages)
             async for offset, data in messages:
-                if offset > self.last:
-                    self._take(offset, decode_message(data, self._topic.name).claim)
+                self._take(offset, decode_message(data, self._topic.name).claim)
+
+    async def check_last(self) -> None:
+        """Read the last message back. Raises TruncatedError if the topic has lost it, and StorageError."""
+        async with aclosing(messages_through(self._topic, self.last, self.last)) as messages:
+            try:
+                await self._runtime.tasks.timeout(GAP_WITHIN_S, self._expect_last(messages))
+            except TimeoutError:
+                raise StorageError(f"{self._topic.name}: its last message cannot be read") from None
+
+    async def _expect_last(self, messages: AsyncIterator[tuple[Offset, bytes]]) -> None:
+        """Consume the first of the messages from `last` on. Raises TruncatedError unless it is the one processed."""
+        last, last_claim = self.last, self._last_claim
+        first = await anext(messages, None)
+        if first is not None:
+            offset, data = first
+            if offset == last and last_claim in (None, decode_message(data, self._topic.name).claim):
+                return
+        raise TruncatedError(f"the broker has lost message {last.run}:{last.number}")
 
     def _take(self, offset: Offset, claim: Claim) -> None:
-        self.last = offset
+        self.last, self._last_claim = offset, claim
         moved = accept(self.standing, claim)
         if moved is not None:
             self.standing = moved
@@ -98,6 +123,8 @@ class BrokerWriter:
         self._stored = stored
         self._watch = watch
         self._next_number = 0
+        self._checked_end: Offset | None = None
+        """The topic's end when `has_lost_last` last found the message."""
         self._sending = asyncio.Lock()
         self._verifying = asyncio.Lock()
         self._window = AppendWindow(runtime.tasks, f"log-append-{self.term}", self._store, self._settled)
@@ -118,6 +145,22 @@ class BrokerWriter:
     def last(self) -> Offset:
         """An offset at or after that of the message containing `end`."""
         return self._ownership.last
+
+    async def has_lost_last(self, last: Offset, end: Offset) -> bool:
+        """Return whether the topic seems to lack `last`, which was current before it reported its `end`.
+
+        Readers' marks may have moved the end past a loss, so the message is then read back. Raises StorageError.
+        """
+        if end <= last:
+            return True
+        if end.follows(last) or end == self._checked_end or last != self.last:  # An append checks for itself.
+            return False
+        try:
+            await self._ownership.check_last()
+        except TruncatedError:
+            return last == self.last  # Otherwise this owner may have truncated it meanwhile.
+        self._checked_end = end
+        return False
 
     async def append(self, records: Sequence[Payload]) -> Position:
         with self._watch(self._pchannel):

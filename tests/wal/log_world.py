@@ -59,6 +59,7 @@ class World:
             writer = await log.open(PCHANNEL, term, replay_from, confirm)
         except (FencedError, StorageError):
             return
+        assert not (writer.report.hole or writer.report.lacks_open), "a false alarm of loss"
         # The replay must include everything that lower terms acknowledge, whether before or after now.
         before |= {position for position in self.acked if position.term < term}
         try:

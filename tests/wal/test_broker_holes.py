@@ -99,6 +99,30 @@ def test_a_hole_is_proven_by_a_whole_window_of_entries(later_count: int, record_
     run(scenario)
 
 
+@pytest.mark.parametrize("later_count", [1, SLOTS_IN_FLIGHT_MAX])
+def test_a_truncated_topic_that_has_lost_an_open_says_so(later_count: int) -> None:
+    async def scenario(runtime: Runtime) -> None:
+        topics: StoredTopics = {}
+        log = connect(runtime, topics)
+        writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
+        *_, start = [await writer.append([b"old"]) for _ in range(3)]
+        await log.truncate(PCHANNEL, start)
+        topic = topics[PCHANNEL]
+        first_lost = len(topic.messages)
+        writer = await log.open(PCHANNEL, 2, start, confirmed)
+        assert not writer.report.lacks_open
+        await writer.append([b"lost"])
+        lost = slice(first_lost, len(topic.messages))
+        later = [await writer.append([b"later"]) for _ in range(later_count)]
+        del topic.offsets[lost], topic.messages[lost]
+        report = (await log.open(PCHANNEL, 3, start, confirmed)).report
+        assert report.lacks_open and bool(report.hole) == (later_count == SLOTS_IN_FLIGHT_MAX)
+        report = (await log.open(PCHANNEL, 4, later[0], confirmed)).report
+        assert not (report.lacks_open or report.hole)
+
+    run(scenario)
+
+
 def test_failed_appends_prove_no_hole(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipelined, "SLOT_BYTES", 1)  # Each batch fills a slot, so the window is always full.
     ignored_counts = set()

@@ -22,7 +22,7 @@ from elanus.testing.conformance.wal import CASES, PCHANNEL, Case, Entry, confirm
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import UnsafeTopicError
 from elanus.wal.mq.pulsar import MESSAGE_BYTES_MAX, MESSAGES_READ_MAX, PulsarBroker
-from elanus.wal.mq.pulsar_admin import SUBSCRIPTION, PulsarAdmin
+from elanus.wal.mq.pulsar_admin import SUBSCRIPTION
 from elanus.wal.mq.pulsar_settings import PulsarLocation
 from tests.wal.broker_losses import report_retention, survive_loss
 from tests.wal.log_harness import BrokerHarness
@@ -170,11 +170,9 @@ async def an_expiry_on_a_topic_in_use_is_only_reported(harness: PulsarHarness) -
 
 
 async def a_quota_that_holds_producers_is_only_reported(harness: PulsarHarness) -> None:
-    path = f"persistent/{harness.location.topic(PCHANNEL)}/backlogQuota?backlogQuotaType=message_age"
-
     async def set_quota() -> None:
-        quota = {"limitTime": 3600, "policy": "producer_request_hold"}
-        await PulsarAdmin(harness.runtime, harness.location)._call("POST", path, quota)
+        quota = b'{"limitTime": 3600, "policy": "producer_request_hold"}'
+        await ask(harness, "POST", "backlogQuota?backlogQuotaType=message_age", quota)
 
     await report_retention(harness, set_quota, "remove the backlog quota message_age")
     await harness.restart()

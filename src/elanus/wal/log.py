@@ -67,6 +67,8 @@ class OpenReport:
     """In an object store, the terms whose ends were looked up one by one. Only a truncation spares later opens that."""
     hole: str = ""
     """On a broker, where acknowledged records after `replay_from` are provably missing; empty if none are."""
+    lacks_open: bool = False
+    """On a broker, whether a term after `replay_from` has lost its first messages, and perhaps the end of the last."""
 
 
 class LogWriter(Protocol):

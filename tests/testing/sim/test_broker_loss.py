@@ -202,6 +202,28 @@ def test_an_append_that_comes_before_the_watch_does_not_hide_a_loss(replicas: in
         simulate(scenario, log_on_broker=True)
 
 
+@pytest.mark.extended
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("lose", [StoredTopic.drop_ledger_end, StoredTopic.drop_newest])
+def test_an_owner_saves_its_rows_from_a_loss_that_includes_its_open(lose: Callable[[StoredTopic, int], None]) -> None:
+    """A truncated topic accepts the owner's next append even so, and then seems to have all that was applied."""
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        await start_on_broker(cluster)
+        store = await Store.fill(cluster)
+        assert store.topic.deleted is not None
+        kept_count = len(store.topic.messages) - 1
+        store.channel.request_term()
+        store.channel.refuse_writes("for a new term")
+        await store.write(LATER[:2])
+        lose(store.topic, len(store.topic.messages) - kept_count)
+        await store.write(LATER[2:])
+        await store.restart()
+        assert await store.keys() == [*FLUSHED, *UNFLUSHED, *LATER]
+
+    simulate_unchecked(scenario)
+
+
 def use_plan(monkeypatch: pytest.MonkeyPatch, **options: int) -> None:
     monkeypatch.setattr("elanus.testing.sim.scenario.Plan", partial(Plan, **options))
 

@@ -210,6 +210,9 @@ class WalLossGuard:
         flushed = [pointer.flushed_through for pointer in pointers if pchannel_of(pointer.vchannel) == pchannel]
         known_end = max([start, channel.applied, *flushed])
         writer = await self._log.open(pchannel, record.owner.record.term, start, confirm)
+        if writer.report.lacks_open and channel.applied > start:  # A failed append has put the end past the loss.
+            await writer.close()
+            raise RecordsLostError(f"{self._log.topic_name(pchannel)}: lacks the beginning of a term")
         # A replay starts at a record, or at the beginning of a term, which may have none.
         end = writer.end if start.sequence else max(writer.end, start)
         lacks_only_flushed = end < known_end and channel.applied <= max(end, start)

@@ -118,11 +118,14 @@ class _OpenState:
     """Whether that term was opened in this log, even if it has no record."""
     own_claim: Claim | None = None
     """That of the last message that the open read, which it had appended itself."""
-    hole: str = ""
+    holes: HoleFinder = field(init=False)
     messages: int = 0
     bytes_read: int = 0
     buffered_bytes_max: int = REPLAY_CACHE_BYTES_MAX
     _buffered_bytes: int = 0
+
+    def __post_init__(self) -> None:
+        self.holes = HoleFinder(self.replay_from)
 
     def saw(self, entry: Entry) -> None:
         """Record an accepted entry. Raises CorruptedError if it is out of order."""
@@ -191,7 +194,12 @@ class BrokerLog:
         newer = self._writers.get(pchannel)
         if newer is not None and newer.term > term:
             raise FencedError(f"{pchannel}: term {term} was fenced by term {newer.term} while it was opening")
-        report = OpenReport(files=opened.messages, bytes_read=opened.bytes_read, hole=opened.hole)
+        report = OpenReport(
+            files=opened.messages,
+            bytes_read=opened.bytes_read,
+            hole=opened.holes.describe_loss(),
+            lacks_open=bool(opened.holes.unopened_terms),
+        )
         ownership = Ownership(self._runtime, topic, standing, own, opened.own_claim)
         writer = BrokerWriter(
             self._runtime, pchannel, ownership, topic, (end, report), opened.landmarks.add, watch=self._probes.watch
@@ -216,7 +224,6 @@ class BrokerLog:
     async def _count(self, own: Offset, opened: _OpenState) -> FencingState:
         topic, beginning = opened.topic, opened.beginning
         counting = EntryAssembler(topic.name, CUT if beginning.cut else WHOLE)
-        holes = HoleFinder(opened.replay_from.term)
         async with aclosing(messages_through(topic, beginning.offset, own)) as messages:
             async for offset, data in messages:
                 opened.first_offset = opened.first_offset or offset
@@ -227,9 +234,8 @@ class BrokerLog:
                 if entry is not None:
                     opened.saw(entry)
                 message = decode_message(data, topic.name)
-                holes.take(message, counting.standing)
+                opened.holes.take(message, counting.standing)
                 opened.own_claim = message.claim
-        opened.hole = holes.describe_loss()
         return counting.standing
 
     async def _last_record(self, pchannel: str, topic: Topic, entry: Entry | None) -> Position | None:

@@ -20,7 +20,9 @@ from elanus.model.types import FunctionType
 from elanus.nodes.cluster.protocol_version import APPLIES_PROMPTS, ClusterProtocol
 from elanus.nodes.proxy.ddl.collections import CollectionDdl
 from elanus.nodes.proxy.ddl.file_resources import FileResources
+from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.harness.standalone import World
+from tests.backup.backup_worlds import restore_into_world, take
 from tests.nodes.node_calls import ID, VECTOR, run
 from tests.nodes.reads.test_bm25 import TEXT
 
@@ -62,6 +64,24 @@ def test_proxy_and_coordinator_refuse_the_parameter_until_the_protocol_allows_it
         await world.proxy.change_function(alteration)
 
     run(scenario)
+
+
+def test_a_restore_waits_for_the_protocol_version_too() -> None:
+    location = MemoryObjectStore()
+
+    async def back_up(world: World) -> None:
+        await world.proxy.create_collection(creation(apply_prompts="true"))
+        await take(world, location)
+
+    async def restore(world: World) -> None:
+        world.process.leader.context.protocol.active = APPLIES_PROMPTS - 1
+        with pytest.raises(RequestError, match=NEEDS_VERSION):
+            await restore_into_world(world, location)
+        world.process.leader.context.protocol.active = APPLIES_PROMPTS
+        await restore_into_world(world, location)
+
+    run(back_up)
+    run(restore)
 
 
 @pytest.mark.parametrize(

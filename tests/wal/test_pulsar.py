@@ -169,7 +169,28 @@ async def an_expiry_on_a_topic_in_use_is_only_reported(harness: PulsarHarness) -
     await report_retention(harness, lambda: ask(harness, "POST", "messageTTL?messageTTL=3600"), "set messageTTL to 0")
 
 
+async def a_quota_that_holds_producers_is_only_reported(harness: PulsarHarness) -> None:
+    async def set_quota() -> None:
+        quota = b'{"limitTime": 3600, "policy": "producer_request_hold"}'
+        await ask(harness, "POST", "backlogQuota?backlogQuotaType=message_age", quota)
+
+    await report_retention(harness, set_quota, "remove the backlog quota message_age")
+    await harness.restart()
+    await harness.log.open(PCHANNEL, 3, ORIGIN, confirmed)  # As a new store would.
+
+
+async def marks_in_a_new_ledger_are_no_loss(harness: PulsarHarness) -> None:
+    writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
+    await writer.append([b"old"])
+    await ask(harness, "PUT", "unload")
+    await harness.log.check_appends([PCHANNEL])
+    assert not await harness.log.find_loss(PCHANNEL)
+    await writer.append([b"new"])
+
+
 STORIES = [
+    a_quota_that_holds_producers_is_only_reported,
+    marks_in_a_new_ledger_are_no_loss,
     a_deleted_topic_is_found,
     a_cleared_backlog_is_found,
     an_expiry_on_a_topic_in_use_is_only_reported,

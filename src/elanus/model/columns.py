@@ -135,8 +135,9 @@ _STRING_TYPES: Final = {pa.LargeStringArray: STRING, pa.LargeBinaryArray: BINARY
 class FewValues(Column):
     """A short column of the Arrow type `kind`, held as the list `items`.
 
-    The values of a small request can go from the wire to a segment and back without becoming an Arrow array. Code
-    that does not know these classes reads `values`, which builds that array.
+    The values of a small request can go from the wire to a segment and back without becoming an Arrow array, each
+    of whose kernels costs more than such a request should. Code that does not know these classes reads `values`, which
+    builds that array.
     """
 
     items: list[Any]

@@ -1,7 +1,8 @@
 """The allowlist of request fields that this server reads, by message.
 
 `messages` removes all other fields of these messages from its classes, so a decoder cannot read an unlisted field, and
-`parse` rejects a request that sets one. When a decoder starts to read a field, add it to `READ`.
+`parse` rejects a request that sets one, because ignoring it would answer a different question. When a decoder starts to
+read a field, add it to `READ`.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ TEXT_QUERY: Final = "family tree"
 
 
 class Corpus:
-    """`row_count` rows, a multiple of `BATCH_ROWS`, and the vector queries for them."""
+    """`row_count` rows, and the vector queries for them."""
 
     def __init__(self, path: Path, row_count: int) -> None:
         table = pq.read_table(path, columns=["embedding", "description"])
@@ -31,10 +31,10 @@ class Corpus:
         self._starts = range(0, row_count, BATCH_ROWS)
         self.row_count = row_count
         self.key = 123_456 % row_count
-        self.queries = self._draw_vectors(10**9, QUERIES)
+        self.queries = self.draw_vectors(10**9, QUERIES)
         self.dimension = self.queries.shape[1]
 
-    def _draw_vectors(self, seed: int, count: int) -> np.ndarray:
+    def draw_vectors(self, seed: int, count: int) -> np.ndarray:
         """Return unit vectors whose halves both blend one package's embedding with a random other one."""
         main, *others = np.random.default_rng(seed).integers(len(self._embeddings), size=(3, count))
         vectors = np.hstack([self._embeddings[main] + 0.35 * self._embeddings[other] for other in others])
@@ -46,11 +46,20 @@ class Corpus:
             keys = np.arange(start, start + BATCH_ROWS)
             picks = np.random.default_rng(start).integers(len(self._texts), size=(9, BATCH_ROWS))
             texts = pc.binary_join_element_wise(*map(self._texts.take, picks), ". ")
-            vectors = pa.FixedSizeListArray.from_arrays(self._draw_vectors(start, BATCH_ROWS).ravel(), self.dimension)
-            yield pa.record_batch({"id": keys, "tenant": keys % TENANTS, "text": texts, "vector": vectors})
+            vectors = pa.FixedSizeListArray.from_arrays(self.draw_vectors(start, BATCH_ROWS).ravel(), self.dimension)
+            batch = pa.record_batch({"id": keys, "tenant": keys % TENANTS, "text": texts, "vector": vectors})
+            yield batch.slice(0, self.row_count - start)
+
+    def read_rows(self) -> pa.Table:
+        """Return all rows."""
+        return pa.Table.from_batches(self.batches())
+
+    def score(self, queries: np.ndarray) -> np.ndarray:
+        """Return the cosines (queries, rows)."""
+        scores = np.hstack([queries @ self.draw_vectors(start, BATCH_ROWS).T for start in self._starts])
+        return scores[:, : self.row_count]
 
     def measure_recall(self, keys: Sequence[Sequence[int]]) -> float:
         """Return the share of the queries' true top K among their `keys`."""
-        scores = np.hstack([self.queries @ self._draw_vectors(start, BATCH_ROWS).T for start in self._starts])
-        truths = np.argpartition(-scores, K)[:, :K]
+        truths = np.argpartition(-self.score(self.queries), K)[:, :K]
         return float(np.mean([np.isin(truth, hits) for truth, hits in zip(truths, keys, strict=True)]))

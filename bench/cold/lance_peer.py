@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from multiprocessing.managers import BaseManager
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 from tests.support.services import BUCKET, s3_environment
 
@@ -15,6 +16,7 @@ from bench.cold.corpus import LISTS, PROBES, TEXT_QUERY, Corpus, K
 from bench.support.environment import import_from, installed, virtual_environment
 from bench.systems.stores import LanceDb
 
+INDEX_CACHE_BYTES: Final = 1 << 28
 FILTERED_PROBES: Final = LISTS // 2
 """With fewer, the nearest rows that pass a selective filter are missed."""
 
@@ -30,10 +32,10 @@ class LancePeer:
         self._corpus = corpus
         self._table: Any = None
 
-    def _connect(self) -> Any:
+    def _connect(self, index_cache_bytes: int = INDEX_CACHE_BYTES) -> Any:
         import lancedb
 
-        session = lancedb.Session(1 << 28, 1 << 26)
+        session = lancedb.Session(index_cache_bytes, 1 << 26)
         return lancedb.connect(f"s3://{BUCKET}/lance", storage_options=self._options, session=session)
 
     def build(self) -> None:
@@ -43,12 +45,13 @@ class LancePeer:
         table.create_index(metric="cosine", index_type="IVF_SQ", num_partitions=LISTS, sample_rate=16, max_iterations=6)
         table.create_fts_index("text")
         table.create_scalar_index("id")
+        table.create_scalar_index("tenant")
 
     def empty_cache(self) -> None:
         self._table = None
 
-    def load(self) -> None:
-        self._table = self._connect().open_table("docs")
+    def load(self, index_cache_bytes: int = INDEX_CACHE_BYTES) -> None:
+        self._table = self._connect(index_cache_bytes).open_table("docs")
 
     def get(self) -> list[int]:
         return _read_keys(self._table.search().where(f"id = {self._corpus.key}"))
@@ -59,6 +62,12 @@ class LancePeer:
         if tenant is None:
             return _read_keys(search.nprobes(PROBES))
         return _read_keys(search.nprobes(FILTERED_PROBES).where(f"tenant = {tenant}"))
+
+    def search_keys(self, vector: np.ndarray, condition: str, probes: int) -> list[int]:
+        search = (
+            self._table.search(vector).metric("cosine").refine_factor(2).nprobes(probes).select(["id", "_distance"])
+        )
+        return _read_keys(search.where(condition) if condition else search)
 
     def search_text(self) -> list[int]:
         return _read_keys(self._table.search(TEXT_QUERY, query_type="fts").select(["id", "text", "_score"]))

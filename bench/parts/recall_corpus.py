@@ -18,6 +18,7 @@ import json
 import subprocess
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import product
 from pathlib import Path
 
@@ -36,12 +37,11 @@ from elanus.index.planner import VectorSearch, plan_vector_search
 from elanus.index.scan.faiss_kernels import initialize_thread
 from elanus.index.segment_build import build_for_segment
 from elanus.index.vectors import Residency
-from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
 from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, MINORITY_CORPUS, Distribution
 from elanus.testing.conformance.filtered_search import K
-from elanus.testing.conformance.index import index_cases
+from elanus.testing.conformance.index import file_of, index_cases
 from elanus.testing.conformance.recall import build_faiss_graph, measure_served_recall, search_counting
 
 ROWS, QUERIES, DIMENSION = 20_000, 500, 64
@@ -155,14 +155,14 @@ def compare_on_minorities(row_count: int) -> None:
     """Print the recall@10 among the unusual rows for each index type, in memory and beyond it."""
     print_table(["Recall in memory; beyond it", *(one.label for one in MINORITY_CORPUS)])
     drawn = [(one.metric, one.draw(row_count, 100, 72)) for one in MINORITY_CORPUS]
-    for case in index_cases():
-        if case.data_type is not DataType.FLOAT_VECTOR:
-            continue
+    cases = {case.index_type: case for case in index_cases() if case.data_type is DataType.FLOAT_VECTOR}
+    for case in cases.values():
         cells = []
         for metric, data in drawn:
-            field = FieldSchema(100, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "72"})
-            resolved = registry.resolve({"index_type": case.index_type, "metric_type": metric.value}, field)
-            index = registry.load(memoryview(b"".join(build_for_segment(resolved, data.stored.copy(), 1).parts)))
+            index = registry.load(memoryview(file_of(replace(case, metric=metric), data)))
+            if case.index_type == "HNSW":  # As a segment has the default index.
+                built = build_for_segment(ResolvedIndex("HNSW", metric, dict(HNSW_PARAMS), True), data.stored.copy(), 1)
+                index = registry.load(memoryview(b"".join(built.parts)))
             recalls = [measure_served_recall(index, data, 10, None, way) for way in (Residency.MEMORY, Residency.DISK)]
             cells.append("; ".join(f"{recall:.2f}" for recall in recalls))
         print_row(case.index_type, *cells)

@@ -1,318 +1,350 @@
-"""A collection larger than its query node's disk cache and memory: `make bench PART=tiered_storage`.
+"""What searches cost in a store that is larger than its cache, beside LanceDB: `make bench PART=tiered_storage`.
 
-Runs a cluster on MinIO whose one query node has a cache smaller than the collection, and a memory cgroup where possible
-(as root on Linux). It searches the whole collection, then one partition that fits, then small collections while the
-large one is searched. Every result is compared with an exact scan. The exit code is 0 if the results were right, the
-cache kept to its limit, and no process was killed.
+A cluster on MinIO holds rows of 768 dimensions under the default index, in six partitions of one segment each. For each
+size of cache it gets new query nodes, whose requests are counted once their caches have settled. No query repeats.
+LanceDB searches the same rows in the same bucket, with as much memory for its index cache, and with the fewest probes
+that reach the recall. The exit code is 0 if the recall held, the caches kept to their limit, and no process was killed.
 
-It takes about five minutes. `--brief` takes seconds, with a few megabytes and no cgroup.
+It takes about twenty minutes. `--brief` takes one, with a few megabytes.
 """
 
 from __future__ import annotations
 
 import argparse
-import os
-import subprocess
-import sys
+import itertools
+import statistics
 import tempfile
 import threading
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import numpy as np
-from tests.support.services import BUCKET, s3_environment, start_etcd, start_minio
+from pymilvus import AnnSearchRequest, DataType, Function, FunctionType, RRFRanker
+from tests.support.releases import PACKAGE, previous_release
 
-from bench.support.memory_limit import create_cgroup, in_cgroup
+import elanus
+from bench.cold.cluster import Cluster
+from bench.cold.corpus import LISTS, TENANTS, Corpus, K
+from bench.cold.lance_peer import LancePeer, start_peer
+from bench.compare.cli import FULL_DATA, SAMPLE
+from bench.support.environment import compile_kernel
+from bench.support.latency_proxy import Traffic
 from bench.support.results import print_row, print_table
 
-K: Final = 10
-PARTITIONS: Final = 8
-CENTRES: Final = 500
-LATENT: Final = 32
 MIB: Final = 1 << 20
-BATCH_BYTES: Final = 8 * MIB
-PARAMS: Final = {"nprobe": 16, "ef": 64}
-RECALL_MIN: Final = 0.9
-LOAD_S_MAX: Final = 3600.0
-SPARSE_OVERHEAD_BYTES: Final = 8192
-"""What the file system adds to a sparse file, and the limit does not count: its last page's rest, and its extents."""
-HEATING_ROUNDS: Final = 8
-"""A file displaces others once it is used four times as often, and those have been searched in two rounds."""
+SEGMENTS: Final = 6
 LARGE: Final = "large"
+DATA_PATHS: Final = "/segments/|lance"
+TIMEOUT_S: Final = 3600.0
+RECALL_MIN: Final = 0.95
+"""The recall below which a run fails."""
+PEER_RECALL: Final = 0.99
+QUIET_S: Final = 3.0
+"""The caches have settled once they have fetched nothing for this long."""
+HEATING_ROUNDS: Final = 24
+"""A file displaces others once it is used four times as often, and those have been searched in seven rounds."""
+WRITTEN_ROWS_PER_S: Final = 100
+HOT_PARTITION: Final = 3
 
 
-class Data:
-    """Clustered vectors, generated in blocks on demand."""
+class Search(NamedTuple):
+    """One query with its filter, and the keys of its true top K."""
 
-    def __init__(self, dimension: int, seed: int) -> None:
-        rng = np.random.default_rng(seed)
-        self._seed = seed
-        self._centres = rng.normal(size=(CENTRES, LATENT))
-        self._lift = rng.normal(size=(LATENT, dimension)) / np.sqrt(LATENT)
-
-    def block(self, number: int, count: int) -> np.ndarray:
-        """Return a block of vectors; the same `number` gives the same block."""
-        rng = np.random.default_rng((self._seed, number))
-        latent = self._centres[rng.integers(0, CENTRES, count)] + 0.7 * rng.normal(size=(count, LATENT))
-        return np.asarray(latent @ self._lift, np.float32)
-
-
-class Asked(NamedTuple):
-    """Queries, each with the distance of its true K-th neighbour."""
-
-    queries: np.ndarray
-    bounds: np.ndarray
-
-
-class Truth:
-    """The distances of each query's nearest neighbours among the vectors added so far."""
-
-    def __init__(self, queries: np.ndarray) -> None:
-        self.queries = queries
-        self._best = np.full((len(queries), K), np.inf, np.float32)
-
-    def add(self, vectors: np.ndarray) -> None:
-        squares = (self.queries**2).sum(axis=1)[:, None] + (vectors**2).sum(axis=1) - 2 * self.queries @ vectors.T
-        self._best = np.partition(np.concatenate((self._best, squares), axis=1), K - 1, axis=1)[:, :K]
-
-    @property
-    def asked(self) -> Asked:
-        """The queries with their bounds, allowing for rounding."""
-        return Asked(self.queries, self._best.max(axis=1) * 1.0001 + 1e-3)
-
-
-# --- the cluster ----------------------------------------------------------------------------------------------------
-class Watch:
-    """A thread that tracks the cache's peak disk usage, including deleted files that stay mapped."""
-
-    def __init__(self, cache: Path, process_id: int) -> None:
-        self.most_bytes = 0
-        self._cache = cache
-        self._maps = Path(f"/proc/{process_id}/maps")
-        self._sizes: dict[tuple[str, int], int] = {}
-        """The last scan, which knows how large a sparse file was before its deletion."""
-        self._ends = threading.Event()
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        while not self._ends.wait(0.05):
-            self.most_bytes = max(self.most_bytes, self._taken())
-
-    def _taken(self) -> int:
-        """Return the usage at one instant. A scan takes time, so only files that two scans both see have coexisted."""
-        first, second = self._scan(), self._scan()
-        return sum(min(first[file], second[file]) for file in first.keys() & second.keys())
-
-    def _scan(self) -> dict[tuple[str, int], int]:
-        """Return the allocated bytes of the cached and the mapped files, by path and inode."""
-        sizes = {}
-        for path in self._cache.glob("objects/*"):
-            with suppress(FileNotFoundError):
-                status = path.stat()
-                sizes[str(path), status.st_ino] = _data_bytes(status)
-        for line in self._maps.read_text().splitlines() if self._maps.exists() else ():
-            if "/objects/" in line and line.endswith("(deleted)"):
-                inode, name = line.split()[4:6]
-                sizes[name, int(inode)] = self._sizes.get((name, int(inode)), 0)
-        self._sizes = sizes
-        return sizes
-
-    def end(self) -> None:
-        """Stop the thread."""
-        self._ends.set()
-        self._thread.join()
-
-
-def _data_bytes(status: os.stat_result) -> int:
-    allocated_bytes = 512 * status.st_blocks
-    if allocated_bytes >= status.st_size:
-        return status.st_size
-    return max(0, allocated_bytes - SPARSE_OVERHEAD_BYTES)
-
-
-class Cluster(NamedTuple):
-    """The running cluster. `limit` describes the query node's memory limit."""
-
-    client: Any
-    query_node: subprocess.Popen[str]
-    watch: Watch
-    limit: str
-
-
-@contextmanager
-def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
-    """Yield a cluster with one process per role and a limited query node."""
-    from pymilvus import MilvusClient
-
-    with tempfile.TemporaryDirectory(prefix="elanus-tiered-", ignore_cleanup_errors=True) as name, ExitStack() as end:
-        directory = Path(name)
-        store, etcd = start_minio(directory), start_etcd(directory, "--unsafe-no-fsync")
-        end.callback(store.kill)
-        end.callback(etcd.kill)
-        urls = ["--meta", f"etcd://127.0.0.1:{etcd.port}/bench", "--store", f"s3://{BUCKET}/bench"]
-        settings = {
-            "segment.flush_bytes_max": options.segment_mb * MIB,
-            "compaction.enabled": "false",
-            "cluster.lease_s": 60,
-            "cluster.cache_bytes_max": options.cache_mb * MIB,
-        }
-        group = create_cgroup(options.memory_mb * MIB) if options.memory_mb else None
-        if group is not None:
-            end.callback(group.rmdir)
-        running: dict[str, subprocess.Popen[str]] = {}
-        for role in ("coordinator", "streaming", "data", "query", "proxy"):
-            words = [sys.executable, "-m", "elanus", "run", role, *urls, "--cache", str(directory / "cache" / role)]
-            words += ["--port", "0", "--metrics-port", "-1"]
-            words += [word for name, value in settings.items() for word in ("--set", f"{name}={value}")]
-            if role == "query" and group is not None:
-                words = in_cgroup(group, words)
-            environment = os.environ | s3_environment(store.port)
-            running[role] = subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=environment)
-            end.callback(stop, running[role])
-        addresses = {role: address(process) for role, process in running.items()}
-        watch = Watch(directory / "cache/query", running["query"].pid)
-        end.callback(watch.end)
-        client = MilvusClient(f"http://{addresses['proxy']}", timeout=600)
-        end.callback(client.close)
-        yield Cluster(client, running["query"], watch, "none" if group is None else f"{options.memory_mb} MiB")
-
-
-def address(process: subprocess.Popen[str]) -> str:
-    """Return the address that a process announces."""
-    assert process.stdout is not None
-    line = process.stdout.readline()
-    assert " on " in line, f"a process of the cluster ended: {line!r}"
-    return line.partition(" on ")[2].split(",")[0].strip()
-
-
-def stop(process: subprocess.Popen[str]) -> None:
-    """Kill a process; it holds nothing worth handing over."""
-    process.kill()
-    process.wait()
-
-
-# --- collections ----------------------------------------------------------------------------------------------------
-def fill(client: Any, name: str, data: Data, options: argparse.Namespace, rows: int) -> dict[str, Asked]:
-    """Create, fill, index and load a partitioned collection.
-
-    Return the queries and bounds for each partition, and for the whole collection under its name.
-    """
-    client.create_collection(name, schema=schema_of(client, options.dim), consistency_level="Bounded")
-    batch = max(1, min(BATCH_BYTES // (4 * options.dim), rows // PARTITIONS))
-    queries = data.block(1 << 30, options.queries)
-    whole, truths = Truth(queries), {f"p{number}": Truth(queries) for number in range(PARTITIONS)}
-    for number, start in enumerate(range(0, rows, batch)):
-        vectors = data.block(number, min(batch, rows - start))
-        partition = f"p{start * PARTITIONS // rows}"
-        if not client.has_partition(name, partition):
-            client.create_partition(name, partition)
-        client.insert(
-            name, [{"id": start + row, "vector": one} for row, one in enumerate(vectors)], partition_name=partition
-        )
-        whole.add(vectors)
-        truths[partition].add(vectors)
-    client.flush(name, timeout=LOAD_S_MAX)
-    index = client.prepare_index_params()
-    index.add_index("vector", index_type=options.index, metric_type="L2", params={"nlist": 64, "M": 16})
-    client.create_index(name, index, timeout=LOAD_S_MAX)
-    client.load_collection(name, timeout=LOAD_S_MAX)
-    return {name: whole.asked} | {partition: truth.asked for partition, truth in truths.items()}
-
-
-def schema_of(client: Any, dimension: int) -> Any:
-    schema = client.create_schema()
-    schema.add_field("id", 5, is_primary=True)  # INT64
-    schema.add_field("vector", 101, dim=dimension)  # FLOAT_VECTOR
-    return schema
+    vector: np.ndarray
+    filter: str
+    truth: np.ndarray
 
 
 class Figures(NamedTuple):
-    """Latencies in milliseconds, and the recall."""
+    """Means for one search, except for the median `round_trips` and `latency_ms`. Hedges are not among the GETs."""
 
-    p50_ms: float
-    worst_ms: float
+    gets: float
+    mib: float
+    round_trips: float
+    hedges: float
+    latency_ms: float
     recall: float
 
-
-def search(client: Any, name: str, request: Asked, partition: str | None = None) -> Figures:
-    """Run every query once, sequentially."""
-    times, found = [], []
-    for query, bound in zip(request.queries, request.bounds, strict=True):
-        began_s = time.perf_counter()
-        partitions = None if partition is None else [partition]
-        hits = client.search(name, [query], limit=K, partition_names=partitions, search_params={"params": PARAMS})[0]
-        times.append(1000 * (time.perf_counter() - began_s))
-        found.append(np.mean([hit["distance"] <= bound for hit in hits]) if len(hits) == K else 0.0)
-    return Figures(float(np.median(times)), max(times), float(np.mean(found)))
+    def as_cells(self) -> list[str]:
+        recall = "" if np.isnan(self.recall) else f"{self.recall:.3f}"
+        costs = f"{self.gets:,.0f}", f"{self.mib:.1f}", f"{self.round_trips:.0f}", f"{self.hedges:.1f}"
+        return [*costs, f"{self.latency_ms:,.0f}", recall]
 
 
-# --- the measurement ------------------------------------------------------------------------------------------------
-def scenarios(running: Cluster, options: argparse.Namespace) -> Iterator[tuple[str, Figures]]:
-    """Yield each scenario's label and figures."""
-    client, data = running.client, Data(options.dim, 1)
-    large = fill(client, LARGE, data, options, options.mb * MIB // (4 * options.dim))
-    yield "everything, for the first time", search(client, LARGE, large[LARGE])
-    yield "everything, again", search(client, LARGE, large[LARGE])
-    for _ in range(HEATING_ROUNDS):
-        search(client, LARGE, large["p3"], "p3")
-    yield "one partition, again and again", search(client, LARGE, large["p3"], "p3")
-    small = {
-        f"small_{number}": fill(client, f"small_{number}", Data(options.dim, 2 + number), options, options.small_rows)
-        for number in range(options.small)
-    }
-    for name, request in small.items():
-        search(client, name, request[name])
-    ends = threading.Event()
+class Workload:
+    """The searches of each kind. No two have the same vector."""
 
-    def search_on() -> None:
-        while not ends.is_set():
-            search(client, LARGE, large[LARGE])
+    def __init__(self, corpus: Corpus, count: int) -> None:
+        self._corpus = corpus
+        self._seeds = itertools.count(10**9 + 1)
+        keys = np.arange(corpus.row_count)
+        tenants = keys % TENANTS
+        self.plain = self._draw([("", keys >= 0)] * count)
+        self.tenth = self._draw([(f"tenant < {TENANTS // 10}", tenants < TENANTS // 10)] * count)
+        self.tenant = self._draw([(f"tenant == {number}", tenants == number) for number in range(count)])
+        self.beside_writes = self._draw([("", keys >= 0)] * count)
+        self.hot = self._draw([("", keys * SEGMENTS // corpus.row_count == HOT_PARTITION)] * count)
+        self.warming = self._draw([("", keys >= 0)] * count)
+        self.texts = [text.partition(". ")[0] for text in next(corpus.batches())["text"][:count].to_pylist()]
 
-    beside = threading.Thread(target=search_on)
-    beside.start()
-    found = [search(client, name, request[name]) for _ in range(3) for name, request in small.items()]
-    ends.set()
-    beside.join()
-    if found:
-        p50_ms, worst_ms, recall = zip(*found, strict=True)
-        figures = Figures(float(np.median(p50_ms)), max(worst_ms), min(recall))
-        yield f"{len(small)} small collections, while everything is searched", figures
+    def draw_unchecked(self, count: int) -> list[Search]:
+        """Return searches whose recall is not measured."""
+        return [Search(vector, "", np.empty(0)) for vector in self._corpus.draw_vectors(next(self._seeds), count)]
+
+    def _draw(self, filters: Sequence[tuple[str, np.ndarray]]) -> list[Search]:
+        vectors = self._corpus.draw_vectors(next(self._seeds), len(filters))
+        scores = self._corpus.score(vectors)
+        return [
+            Search(vector, text, np.argpartition(np.where(passes, -line, np.inf), K)[:K])
+            for vector, line, (text, passes) in zip(vectors, scores, filters, strict=True)
+        ]
+
+
+def create_collection(client: Any, name: str, dimension: int) -> None:
+    schema, indexes = client.create_schema(), client.prepare_index_params()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("tenant", DataType.INT64)
+    schema.add_field("text", DataType.VARCHAR, max_length=4000, enable_analyzer=True)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=dimension)
+    schema.add_field("terms", DataType.SPARSE_FLOAT_VECTOR)
+    schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["terms"]))
+    indexes.add_index("vector", "AUTOINDEX", metric_type="COSINE")
+    indexes.add_index("terms", "SPARSE_INVERTED_INDEX", metric_type="BM25")
+    client.create_collection(name, schema=schema)
+    client.create_index(name, indexes, timeout=TIMEOUT_S)
+
+
+class Benchmark:
+    """The cluster with its rows."""
+
+    def __init__(self, cluster: Cluster, corpus: Corpus, options: argparse.Namespace) -> None:
+        self._cluster = cluster
+        self._client = cluster.client
+        self._corpus = corpus
+        self._options = options
+        self._workload = Workload(corpus, options.queries)
+        self._small_names = [f"small_{number}" for number in range(options.small)]
+
+    def fill(self) -> None:
+        """Write and index all collections."""
+        client, corpus = self._client, self._corpus
+        create_collection(client, LARGE, corpus.dimension)
+        segment_rows = corpus.row_count // SEGMENTS
+        rows = corpus.read_rows()
+        for number in range(SEGMENTS):
+            client.create_partition(LARGE, f"p{number}")
+            elanus.write(client, LARGE, rows.slice(number * segment_rows, segment_rows), partition=f"p{number}")
+            client.flush(LARGE, timeout=TIMEOUT_S)
+        for name in self._small_names:
+            create_collection(client, name, corpus.dimension)
+            elanus.write(client, name, rows.slice(0, self._options.small_rows))
+            client.flush(name, timeout=TIMEOUT_S)
+        while any(client.describe_index(LARGE, name)["pending_index_rows"] for name in client.list_indexes(LARGE)):
+            time.sleep(1)
+
+    def measure_store(self, source: Path) -> int:
+        """Return the bytes of the large collection's files that searches may read, by loading them all."""
+        self._cluster.replace_query_nodes(1, source, 1 << 40)
+        with self._cluster.proxy.record(0, DATA_PATHS) as traffic:
+            self._client.load_collection(LARGE, timeout=TIMEOUT_S)
+            self._wait_until_quiet()
+        self._client.release_collection(LARGE)
+        return round(1e6 * traffic.mb)
+
+    def measure_cache(self, source: Path, cache_bytes: int, node_count: int) -> Iterator[tuple[str, Figures]]:
+        """Yield the figures of each kind of search on new query nodes."""
+        client, workload = self._client, self._workload
+        self._cluster.replace_query_nodes(node_count, source, cache_bytes)
+        client.load_collection(LARGE, timeout=TIMEOUT_S)
+        self._settle(partial(self._search, LARGE), workload.warming)
+        for label, searches in self._list_filters():
+            yield label, self._measure(partial(self._search, LARGE), searches)
+        if not self._options.only_filters:
+            hybrid = partial(self._search_hybrid, itertools.cycle(workload.texts))
+            self._settle(hybrid, workload.draw_unchecked(self._options.queries))
+            yield "hybrid, with texts", self._measure(hybrid, workload.draw_unchecked(self._options.queries))
+            with self._repeating(self._write, 1.0):
+                yield "beside writes", self._measure(partial(self._search, LARGE), workload.beside_writes)
+            hot = partial(self._search, LARGE, partition_names=[f"p{HOT_PARTITION}"])
+            self._settle(hot, workload.draw_unchecked(HEATING_ROUNDS * self._options.queries))
+            yield "one hot partition", self._measure(hot, workload.hot)
+            yield from self._measure_small()
+        client.release_collection(LARGE)
+
+    def measure_peer(self, peer: LancePeer, cache_bytes: int) -> Iterator[tuple[str, Figures]]:
+        """Yield LanceDB's figures, each with the fewest probes that reach `PEER_RECALL`, or with all."""
+        for label, searches in self._list_filters():
+            peer.load(cache_bytes)
+            probes = 8
+            while True:
+                search = partial(_search_peer, peer, probes)
+                recall = np.mean([np.isin(one.truth, search(one)).mean() for one in searches])
+                if recall >= PEER_RECALL or probes == LISTS:
+                    break
+                probes *= 2
+            peer.load(cache_bytes)  # It must not have seen the queries.
+            for one in self._workload.warming:
+                search(one)
+            yield f"{label}, {probes} probes", self._measure(search, searches)
+
+    def _list_filters(self) -> list[tuple[str, list[Search]]]:
+        workload = self._workload
+        return [("plain", workload.plain), ("a tenth passes", workload.tenth), ("1 in 300", workload.tenant)]
+
+    def _measure_small(self) -> Iterator[tuple[str, Figures]]:
+        """Yield the latency in the small collections, and the requests for their files, while the large one is busy."""
+        if not self._small_names:
+            return
+        names = itertools.cycle(self._small_names)
+        for name in self._small_names:
+            self._client.load_collection(name, timeout=TIMEOUT_S)
+        count = 3 * len(self._small_names)
+        self._settle(lambda one: self._search(next(names), one), self._workload.draw_unchecked(count))
+        large_id = self._client.describe_collection(LARGE)["collection_id"]
+        with self._repeating(lambda: self._search(LARGE, *self._workload.draw_unchecked(1)), 0.0):
+            searches = self._workload.draw_unchecked(count)
+            figures = self._measure(lambda one: self._search(next(names), one), searches, f"/collection/(?!{large_id})")
+        yield f"{len(self._small_names)} small collections beside it", figures
+        for name in self._small_names:
+            self._client.release_collection(name)
+
+    def _search(self, name: str, search: Search, **options: Any) -> list[int]:
+        (hits,) = self._client.search(name, [search.vector], search.filter, K, anns_field="vector", **options)
+        return [hit["id"] for hit in hits]
+
+    def _search_hybrid(self, texts: Iterator[str], search: Search) -> list[int]:
+        requests = [AnnSearchRequest([search.vector], "vector", {}, K), AnnSearchRequest([next(texts)], "terms", {}, K)]
+        (hits,) = self._client.hybrid_search(LARGE, requests, RRFRanker(), K, ["text"])
+        return [hit["id"] for hit in hits]
+
+    def _write(self) -> None:
+        """Upsert rows that are no query's hits."""
+        keys = self._corpus.row_count + np.arange(WRITTEN_ROWS_PER_S)
+        vectors = np.random.default_rng().standard_normal((len(keys), self._corpus.dimension), np.float32)
+        rows = {"id": keys, "tenant": keys % TENANTS, "text": ["new"] * len(keys), "vector": vectors}
+        elanus.write(self._client, LARGE, rows, upsert=True)
+
+    @contextmanager
+    def _repeating(self, call: Callable[[], object], pause_s: float) -> Iterator[None]:
+        """Repeat a call on another thread during the block."""
+        has_ended = threading.Event()
+
+        def repeat() -> None:
+            while not has_ended.wait(pause_s):
+                call()
+
+        thread = threading.Thread(target=repeat)
+        thread.start()
+        try:
+            yield
+        finally:
+            has_ended.set()
+            thread.join()
+
+    def _settle(self, search: Callable[[Search], list[int]], searches: Sequence[Search]) -> None:
+        """Run the searches in two halves, each of which may start prefetches."""
+        for half in (searches[::2], searches[1::2]):
+            self._wait_until_quiet()
+            for one in half:
+                search(one)
+        self._wait_until_quiet()
+
+    def _wait_until_quiet(self) -> None:
+        count = -1
+        while count != len(self._cluster.proxy.requests):
+            count = len(self._cluster.proxy.requests)
+            time.sleep(QUIET_S)
+
+    def _measure(
+        self, search: Callable[[Search], list[int]], searches: Sequence[Search], paths: str = DATA_PATHS
+    ) -> Figures:
+        traffics: list[Traffic] = []
+        latencies_ms, recalls = [], []
+        hedges_before = self._cluster.count_hedges()
+        for one in searches:
+            with self._cluster.proxy.record(self._options.slowdown, paths) as traffic:
+                begun_s = time.perf_counter()
+                keys = search(one)
+                latencies_ms.append(1000 * (time.perf_counter() - begun_s))
+            assert len(keys) == K
+            traffics.append(traffic)
+            recalls.append(np.isin(one.truth, keys).mean() if len(one.truth) else np.nan)
+        hedges = (self._cluster.count_hedges() - hedges_before) / len(searches)
+        return Figures(
+            max(0.0, statistics.mean(map(len, traffics)) - hedges),
+            statistics.mean(traffic.mb for traffic in traffics) * 1e6 / MIB,
+            statistics.median(traffic.round_trips for traffic in traffics),
+            hedges,
+            statistics.median(latencies_ms),
+            float(np.mean(recalls)),
+        )
+
+
+def _search_peer(peer: LancePeer, probes: int, search: Search) -> list[int]:
+    return peer.search_keys(search.vector, search.filter.replace("==", "="), probes)
+
+
+def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m bench.parts.tiered_storage", description=__doc__)
+    parser.add_argument("--rows", type=int, default=192_000, help=f"a multiple of {SEGMENTS} (%(default)s)")
+    parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
+    parser.add_argument("--shares", type=float, nargs="+", default=[1.3, 0.8, 0.4, 0.2, 0.1], help="of the store")
+    parser.add_argument("--query-nodes", type=int, nargs="+", default=[1], help="which share the cache (%(default)s)")
+    parser.add_argument("--memory-mb", type=int, default=0, help="the query nodes' memory; 0: no limit (%(default)s)")
+    parser.add_argument("--small", type=int, default=20, help="small collections (%(default)s)")
+    parser.add_argument("--small-rows", type=int, default=200, help="rows per small collection (%(default)s)")
+    parser.add_argument("--queries", type=int, default=40, help="queries for each row of the table (%(default)s)")
+    parser.add_argument("--slowdown", type=float, default=1.0, help="multiplies S3's latency (%(default)s)")
+    parser.add_argument("--only-filters", action="store_true", help="only the plain and the filtered searches")
+    parser.add_argument("--previous", action="store_true", help="also the previous release, which writes the files")
+    parser.add_argument("--no-peer", action="store_true", help="leave LanceDB out")
+    parser.add_argument("--brief", action="store_true", help="a few megabytes, in a minute")
+    options = parser.parse_args(arguments)
+    if options.brief:
+        options.rows, options.shares, options.small, options.queries, options.no_peer = 18_000, [0.4], 2, 6, True
+    return options
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Print a table. Return 0 if every check passed."""
-    parser = argparse.ArgumentParser(prog="python -m bench.parts.tiered_storage", description=__doc__.splitlines()[0])
-    parser.add_argument("--mb", type=int, default=2048, help="MiB of vectors (%(default)s)")
-    parser.add_argument("--dim", type=int, default=768, help="(%(default)s)")
-    parser.add_argument(
-        "--index", default="IVF_FLAT", help="index type (%(default)s); HNSW is as large, and builds for long"
-    )
-    parser.add_argument("--segment-mb", type=int, default=64, help="(%(default)s)")
-    parser.add_argument("--cache-mb", type=int, default=500, help="the query node's disk cache (%(default)s)")
-    parser.add_argument("--memory-mb", type=int, default=600, help="the query node's memory; 0: no limit (%(default)s)")
-    parser.add_argument("--small", type=int, default=20, help="small collections (%(default)s)")
-    parser.add_argument("--small-rows", type=int, default=1000, help="rows per small collection (%(default)s)")
-    parser.add_argument("--queries", type=int, default=10, help="queries per scenario (%(default)s)")
-    parser.add_argument("--brief", action="store_true", help="a few megabytes, in seconds")
-    options = parser.parse_args(arguments)
-    if options.brief:
-        options.mb, options.dim, options.segment_mb, options.cache_mb, options.memory_mb = 24, 128, 2, 8, 0
-        options.small, options.small_rows, options.queries, options.index = 3, 500, 5, "IVF_FLAT"
+    options = parse_options(arguments)
+    compile_kernel()
+    corpus = Corpus(options.data, options.rows)
     holds = True
-    with cluster(options) as running:
-        print(f"{options.mb} MiB, {options.index}; cache {options.cache_mb} MiB, memory: {running.limit}")
-        print_table(["Search", "p50, ms", "Slowest, ms", "Recall"])
-        for what, (p50_ms, worst_ms, recall) in scenarios(running, options):
-            print_row(what, f"{p50_ms:,.1f}", f"{worst_ms:,.0f}", f"{recall:.3f}")
-            holds &= recall >= RECALL_MIN
-        lives = running.query_node.poll() is None
-        most_mb = running.watch.most_bytes / MIB
-        print(f"the cache took {most_mb:.2f} MiB at most; the query node {'lives' if lives else 'was killed'}")
-        return 0 if holds and lives and most_mb <= options.cache_mb else 1
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="elanus-", ignore_cleanup_errors=True)))
+        sources = {"Elanus": PACKAGE.parent}
+        if options.previous:
+            sources["Previous"] = previous_release(directory / "previous").parent
+        writer = list(sources.values())[-1]
+        cluster = Cluster(stack, directory, writer, options.memory_mb * MIB)
+        benchmark = Benchmark(cluster, corpus, options)
+        benchmark.fill()
+        store_bytes = benchmark.measure_store(writer)
+        peer = None if options.no_peer else stack.enter_context(start_peer(cluster.proxy.port, corpus))
+        if peer is not None:
+            peer.build()
+        print(f"{options.rows:,} rows take {store_bytes / MIB:,.0f} MiB.")
+        print_table(["Cache over store", "Top 10", "GETs", "MiB", "Round trips", "Hedges", "Median, ms", "Recall"])
+        for share in options.shares:
+            cache_bytes = round(share * store_bytes)
+            for (name, source), node_count in itertools.product(sources.items(), options.query_nodes):
+                title = f"{share}: {name}" + (f" on {node_count} nodes" if node_count > 1 else "")
+                for label, figures in benchmark.measure_cache(source, cache_bytes, node_count):
+                    print_row(title, label, *figures.as_cells())
+                    holds &= not figures.recall < RECALL_MIN
+                for node in cluster.query_nodes:
+                    excess = node.watch.most_bytes * node_count / cache_bytes
+                    if excess > 1 or node.process.poll() is not None:
+                        print(f"A cache took {excess:.2f} of its limit, or its node was killed.")
+                        holds = False
+            for label, figures in benchmark.measure_peer(peer, cache_bytes) if peer else ():
+                print_row(f"{share}: LanceDB", label, *figures.as_cells())
+    return 0 if holds else 1
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A short run of `bench.parts.tiered_storage`: a collection three times the size of its query node's cache."""
+"""A short run of `bench.parts.tiered_storage`: a collection that is larger than its query node's cache."""
 
 from __future__ import annotations
 

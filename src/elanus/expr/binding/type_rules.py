@@ -21,6 +21,7 @@ from elanus.expr.binding.bound_tree import (
     ShiftedCompare,
     Tree,
     conjunction,
+    disjunction,
 )
 from elanus.expr.binding.constant_folding import (
     ARITHMETIC_NAMES,
@@ -47,7 +48,7 @@ from elanus.expr.binding.operands import (
 )
 from elanus.expr.errors import FilterError
 from elanus.expr.operators.like import compile_like, compile_regex
-from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, ValueSet
+from elanus.expr.operators.sets import EXACT_MAX, BoolSet, NumberSet, StringSet, ValueSet
 from elanus.expr.operators.timestamps import Interval
 from elanus.model.columns import NUMPY_DTYPES
 from elanus.model.types import DataType
@@ -256,7 +257,7 @@ def membership(operand: Operand, listed: list[Any] | npt.NDArray[np.int64]) -> T
     if operand.is_array and values:
         raise FilterError(f"value '{format_constant(values[0])}' in list cannot be casted to {kind.label}")
     if kind is DataType.JSON:
-        return InSet(operand, _json_set(values))
+        return disjunction([InSet(operand, members) for members in _json_sets(values)])
     if not operand.is_array and not (kind.is_number or kind.is_string or kind is DataType.BOOL):
         raise FilterError(f"'term' can not be used on {kind.label} field")
     if not all_fit(values, kind):
@@ -281,20 +282,29 @@ def _fits(value: object, kind: DataType) -> bool:
     return all_fit([value], kind)
 
 
-def _json_set(values: list[Any]) -> ValueSet:
-    """Build the IN set for a JSON operand. The first value decides the type; mixed ints and floats become floats."""
+def _json_sets(values: list[Any]) -> list[ValueSet]:
+    """Build the sets whose union is the IN list of a JSON operand. The first value decides the type."""
     if values and all_fit(values, DataType.VARCHAR):
-        return StringSet.of(values)
+        return [StringSet.of(values)]
     nested = next((value for value in values if isinstance(value, list)), None)
     if nested is not None:
         raise FilterError(f"value '{format_constant(nested)}' in list cannot be casted to JSON")
     if not values or is_number(values[0]):
-        numbers = [value for value in values if is_number(value)]
-        return NumberSet.of(numbers, "<f8" if any(isinstance(value, float) for value in numbers) else "<i8")
+        return _json_number_sets([value for value in values if is_number(value)])
     if isinstance(values[0], str):
-        return StringSet.of(value for value in values if isinstance(value, str))
+        return [StringSet.of(value for value in values if isinstance(value, str))]
     booleans = [value for value in values if isinstance(value, bool)]
-    return BoolSet(False in booleans, True in booleans)
+    return [BoolSet(False in booleans, True in booleans)]
+
+
+def _json_number_sets(numbers: list[int | float]) -> list[ValueSet]:
+    """Build one set, or two if floats are listed with large integers, which as doubles would match their neighbours."""
+    if not any(isinstance(number, float) for number in numbers):
+        return [NumberSet.of(numbers, "<i8")]
+    large = [number for number in numbers if isinstance(number, int) and abs(number) >= EXACT_MAX]
+    exact = [number for number in numbers if isinstance(number, float) or abs(number) < EXACT_MAX]
+    doubles = NumberSet.of(exact, "<f8")
+    return [doubles, NumberSet.of(large, "<i8")] if large else [doubles]
 
 
 def like(target: Term, pattern: object) -> Tree:

@@ -14,6 +14,8 @@ import pyarrow.compute as pc
 from elanus.base.chunked_numpy import distinct
 from elanus.model.columns import Mask
 
+EXACT_MAX: Final = 1 << 53
+"""The magnitude below which an integer is exact as a double, and no other integer rounds to it."""
 _TABLE_SPAN_MAX: Final = 1 << 22
 _CHAIN_MAX: Final = 3
 _HASH_BITS: Final = 16

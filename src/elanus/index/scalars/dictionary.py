@@ -12,12 +12,11 @@ import pyarrow.compute as pc
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.sorted_search import bisect_strings, search_sorted, view_strings
 from elanus.expr.operators.arrays import compare_values, sorted_span, take_values
+from elanus.expr.operators.sets import EXACT_MAX as EXACT_MAX
 from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, ValueSet
 from elanus.index.scalars.contract import KeyOrdinals
 from elanus.model.columns import Rows, Values
 
-EXACT_MAX = 1 << 53
-"""The magnitude below which an integer is exact as a double, and no other integer rounds to it."""
 _BISECTED_STRINGS_MAX: Final = 48
 """The most strings of an IN list that are binary-searched one by one in Python. For more, one Arrow call is faster."""
 

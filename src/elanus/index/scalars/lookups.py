@@ -20,10 +20,10 @@ from elanus.expr.binding.bound_tree import Between, Compare, Contains, InSet, Li
 from elanus.expr.binding.constant_folding import is_number
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.expr.operators.like import LikePattern, LikeShape
-from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, ValueSet
+from elanus.expr.operators.sets import EXACT_MAX, BoolSet, NumberSet, StringSet, ValueSet
 from elanus.index.scalars.base import MASK_COST
 from elanus.index.scalars.contract import KeyOrdinals
-from elanus.index.scalars.dictionary import EXACT_MAX, in_relation, members, with_prefix, within
+from elanus.index.scalars.dictionary import in_relation, members, with_prefix, within
 from elanus.index.scalars.postings import SCATTER_COST, KeyPostings, Postings
 from elanus.model.columns import Mask, Rows, Values
 from elanus.model.types import DataType

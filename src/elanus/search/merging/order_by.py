@@ -6,14 +6,17 @@ first. JSON values of different types sort as false, true, numbers, strings; mis
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import numpy as np
 import numpy.typing as npt
 
+from elanus.expr.column_source import Scope
 from elanus.expr.execution import json_shredding
+from elanus.expr.operators.arrays import compare_values
 from elanus.model.columns import Column, Mask, Rows
 from elanus.model.reads import Hits, OrderKey
 from elanus.search.grouping.reduce import group_begins
@@ -35,6 +38,98 @@ def ordered_rows(columns: Sequence[Column], order: Sequence[OrderKey], ties: Row
         return np.lexsort((ties, *keys))[: limit if limit >= 0 else None]
     among = _candidates(keys[::-1], limit)
     return among[np.lexsort((ties[among], *(key[among] for key in keys)))[:limit]]
+
+
+class _Split(NamedTuple):
+    """How rows compare with a cutoff in one sort key. A row that is neither after it nor tied may precede it."""
+
+    is_after: Mask
+    is_tied: Mask
+
+
+def preselect_rows(scope: Scope, order: Sequence[OrderKey], limit: int) -> Rows:
+    """Return the ascending offsets within `scope` of a superset of its first `limit` rows, without sorting them.
+
+    Rows that are equal in all keys must be in the order that breaks their tie. Each key is compared with a cutoff, the
+    last value that a sample would need, and the next key is read only for the rows that tie with it. A JSON path comes
+    from the source's cache.
+    """
+    selected: list[Rows] = []
+    tied = np.arange(scope.count)
+    for number, key in enumerate(order):
+        if not 0 < limit * _PARTITION_FACTOR < len(tied):
+            break
+        tied_scope = scope.narrow(tied) if number else scope
+        # This stride leaves about as many rows as the sample has.
+        sample = np.arange(0, len(tied), math.isqrt(len(tied) // limit))
+        split = (_split_documents if key.path else _split_column)(tied_scope, key, sample, limit)
+        selected.append(tied[np.flatnonzero(~(split.is_after | split.is_tied))])
+        tied = tied[np.flatnonzero(split.is_tied)]
+    else:
+        tied = tied[:limit]
+    return np.sort(np.concatenate([*selected, tied]), kind="stable")  # It merges the ascending parts.
+
+
+def _split_column(scope: Scope, key: OrderKey, sample: Rows, limit: int) -> _Split:
+    """Compare a field with its value of rank `limit` among the rows at the offsets `sample`."""
+    column = scope.column(key.field_id)
+    last = column.take(sample[_find_rank(_sortable(column.take(sample), key), limit)])
+    if last.valid is not None and not last.valid[0]:
+        assert column.valid is not None
+        return _split_at_null(column.valid, key)
+    (cutoff,) = last.values.tolist()
+    # NaN fails both comparisons, so it is kept.
+    is_after = compare_values(column.values, _after_symbol(key), cutoff)
+    return _place_nulls(_Split(is_after, compare_values(column.values, "==", cutoff)), column.valid, key)
+
+
+def _split_documents(scope: Scope, key: OrderKey, sample: Rows, limit: int) -> _Split:
+    """Compare a JSON path with its value of rank `limit` among the rows at the offsets `sample`."""
+    found = json_shredding.scalars(scope, key.field_id, key.path, texts=True)
+    last = sample[_find_rank(_sortable_documents(found.take(sample), key), limit)].item()
+    kinds, kind, symbol = found.kinds, found.kinds[last], _after_symbol(key)
+    valid = (kinds != json_shredding.MISSING) & (kinds <= json_shredding.STRING)
+    if not valid[last]:
+        return _split_at_null(valid, key)
+    if kind == json_shredding.STRING:
+        values, cutoff = found.strings, found.strings[last].as_py()
+    else:
+        values = found.integers if kind == json_shredding.BOOL else found.numbers
+        cutoff = values[last]
+    # Kinds ascend as their values sort, except that integers and floats interleave.
+    types = kinds - (kinds == json_shredding.FLOAT)
+    is_after = compare_values(values, symbol, cutoff) & (types == types[last])
+    is_after |= compare_values(types, symbol, types[last])
+    is_tied = compare_values(values, "==", cutoff) & (kinds == kind)
+    if kind == json_shredding.INTEGER:  # Several may round to one float.
+        is_tied &= found.integers == found.integers[last]
+    return _place_nulls(_Split(is_after, is_tied), valid, key)
+
+
+def _after_symbol(key: OrderKey) -> str:
+    return "<" if key.descending else ">"
+
+
+def _split_at_null(valid: Mask, key: OrderKey) -> _Split:
+    return _Split(valid & key.nulls_first, ~valid)
+
+
+def _place_nulls(split: _Split, valid: Mask | None, key: OrderKey) -> _Split:
+    """Correct a comparison with a non-null cutoff for the rows that hold placeholders."""
+    if valid is None:
+        return split
+    return _Split(split.is_after & valid if key.nulls_first else split.is_after | ~valid, split.is_tied & valid)
+
+
+def _find_rank(keys: Sequence[Ranks], rank: int) -> Rows:
+    """Return the index, of shape (1,), of the row that is number `rank` by `keys`, the most significant first."""
+    among = np.arange(len(keys[0]))
+    for key in keys:
+        values = key[among]
+        value = np.partition(values, rank - 1)[rank - 1]
+        rank -= np.count_nonzero(values < value)
+        among = among[values == value]
+    return among[:1]
 
 
 def ordered_hits(hits: Hits, order: Sequence[OrderKey]) -> Hits:

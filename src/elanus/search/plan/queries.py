@@ -35,7 +35,7 @@ from elanus.search.key_order_scan import probes_in_key_order, scan_in_key_order,
 from elanus.search.locations import ROW_BITS, VISIT_US, LocatedRows, take_fields
 from elanus.search.masks import filter_row_us, matching_among, without_nulls
 from elanus.search.merging.aggregate import no_groups, partial_groups
-from elanus.search.merging.order_by import ordered_rows
+from elanus.search.merging.order_by import ordered_rows, preselect_rows
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us, newest_rows, rank_keys
 from elanus.search.plan.drivers import Steps
@@ -226,6 +226,9 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             ranks = ranks[newest]
         if not order:
             return rows
+        is_whole = len(rows) == reader.row_count and not reader.may_repeat_keys
+        kept = preselect_rows(Scope(reader, None if is_whole else rows), order, self._depth)
+        rows, ranks = rows[kept], ranks[kept]
         columns = take_fields(reader, [key.field_id for key in order], rows)
         return rows[ordered_rows([columns[key.field_id] for key in order], order, ranks, self._depth)]
 

@@ -1,5 +1,8 @@
 r"""LIKE patterns and regular expressions: classified once, then matched by Arrow's string kernels.
 
+Those start anew in each row. So the text kernel first finds a pattern's longest literal in one pass over the column's
+buffer, and only the rows that have it are matched.
+
 Milvus 2.6 treats a backslash in two ways. A pattern of the form `a`, `a%`, `%a` or `%a%` is plain text in
 which only `\%` and `\_` are escapes. Any other pattern goes to the general engine, where a backslash escapes the next
 character and a trailing backslash is dropped. `_` matches one byte, so a two-byte character needs two.
@@ -20,9 +23,16 @@ import pyarrow.compute as pc
 
 from elanus.expr.errors import FilterError
 from elanus.model.columns import Mask
+from elanus.text.native import KERNEL, request_kernel
 
 PATTERN_POSITIONS_MAX: Final = 4096
 """Limits the partial matches that RE2 may have to advance for each byte of a text. Plain text needs no limit."""
+_KERNEL_NEEDLE_BYTES_MAX: Final = 64
+"""The kernel looks for this much of a literal, which limits its comparisons for each byte of a text."""
+_ANCHORED_ROW_BYTES_MAX: Final = 256
+"""In longer rows, a pass costs more than RE2's test of whether each row starts as the pattern does."""
+_COPIED_SHARE_MAX: Final = 0.5
+"""If more of the rows have a pattern's literal, all rows are matched, which spares their copy."""
 _RE2_NEEDLE_BYTES_MAX: Final = 256
 _RE2_SETUP_BYTES: Final = 32768
 _RE2_ROW_BYTES: Final = 48
@@ -30,6 +40,9 @@ _RE2_ROW_BYTES: Final = 48
 
 _PLAIN_TEXT: Final = re.compile(r"(?:[^\\.+*?()|\[\]{}^$]|\\[ -/:-@\[-`{-~])++")
 """A regular expression without operators; its punctuation may be escaped."""
+_WILDCARDS: Final = {ord("%"): ".*", ord("_"): "."}
+_LITERAL_START: Final = r"(?s)\A\x"
+"""How the expression of a GENERAL pattern begins if the pattern does not begin with a wildcard."""
 _ESCAPE: Final = re.compile(r"\\(.)")
 _REPEAT_COUNT: Final = re.compile(r"[{,](\d{1,4})(?=,?\})")
 _SIMPLE_ESCAPE: Final = re.compile(r"\\([%_])")
@@ -53,9 +66,25 @@ class LikePattern(msgspec.Struct, frozen=True):
 
     shape: LikeShape
     text: str = ""
+    literal: bytes = b""
+    """The longest run of plain bytes in a GENERAL pattern. Every match contains it."""
 
     def matches(self, values: pa.Array) -> Mask:
         """Return the mask of the large_string `values` that match."""
+        literal = self.text.encode() if self.shape is LikeShape.INFIX else self.literal
+        is_anchored = self.shape is LikeShape.GENERAL and self.text.startswith(_LITERAL_START)
+        mask = _mark_substring(values, literal[:_KERNEL_NEEDLE_BYTES_MAX], is_anchored) if literal else None
+        if mask is None:
+            return self._match_each(values)
+        if self.shape is LikeShape.INFIX and len(literal) <= _KERNEL_NEEDLE_BYTES_MAX:
+            return mask
+        rows = np.flatnonzero(mask)
+        if len(rows) > _COPIED_SHARE_MAX * len(values):
+            return self._match_each(values)
+        mask[rows] = self._match_each(values.take(rows))
+        return mask
+
+    def _match_each(self, values: pa.Array) -> Mask:
         match self.shape:
             case LikeShape.ALL:
                 return np.ones(len(values), np.bool_)
@@ -72,6 +101,23 @@ class LikePattern(msgspec.Struct, frozen=True):
             case LikeShape.REGEX:
                 found = pc.match_substring_regex(values, self.text)
         return np.asarray(found.to_numpy(zero_copy_only=False), np.bool_)
+
+
+def _mark_substring(values: pa.Array, needle: bytes, is_anchored: bool) -> Mask | None:
+    """Return the mask of the `values` that contain `needle`, or None if the kernel is not ready or would not pay."""
+    if not isinstance(values, pa.LargeStringArray) or values.null_count or not len(values):
+        return None
+    _, offset_buffer, data = values.buffers()
+    offsets = np.frombuffer(offset_buffer, np.int64, len(values) + 1, 8 * values.offset)
+    size_bytes = offsets.item(-1) - offsets.item(0)
+    if is_anchored and size_bytes > _ANCHORED_ROW_BYTES_MAX * len(values):
+        return None
+    if not size_bytes or not request_kernel(size_bytes):
+        return None
+    mask = np.zeros(len(values), np.bool_)
+    text, wanted = np.frombuffer(data, np.uint8), np.frombuffer(needle, np.uint8)
+    KERNEL.entries["mark_substring"](text, offsets, len(values), wanted, len(wanted), mask)
+    return mask
 
 
 def _match_substring(values: pa.Array, text: str) -> pa.Array:
@@ -132,22 +178,24 @@ def _has_wildcard(body: str) -> bool:
 def _general(pattern: str) -> LikePattern:
     _check_positions(len(pattern.partition("%")[2]), pattern)  # Before the first `%`, there is one partial match.
     chunks: list[str] = []
+    literals = [bytearray()]
     escaped = False
     for byte in pattern.encode():
-        if escaped:
-            chunks.append(f"\\x{byte:02x}")
-            escaped = False
-        elif byte == 0x5C:
+        if not escaped and byte in _WILDCARDS:
+            chunks.append(_WILDCARDS[byte])
+            literals.append(bytearray())
+        elif not escaped and byte == ord("\\"):
             escaped = True
-        elif byte == 0x25:
-            chunks.append(".*")
-        elif byte == 0x5F:
-            chunks.append(".")
         else:
             chunks.append(f"\\x{byte:02x}")
-    expression = rf"\A(?s:{''.join(chunks)})\z"
+            literals[-1].append(byte)
+            escaped = False
+    # Without `\A.*`, RE2 skips ahead to the first literal. Without `.*\z`, it stops at a match.
+    chunks = chunks[1:] if chunks[0] == ".*" else [r"\A", *chunks]
+    chunks = chunks[:-1] if chunks[-1:] == [".*"] else [*chunks, r"\z"]
+    expression = f"(?s){''.join(chunks)}"
     try:
         pc.match_substring_regex(pa.array([b""], pa.large_binary()), expression)
     except pa.ArrowInvalid as error:
         raise FilterError(f"like pattern is too complex: {pattern[:64]}") from error
-    return LikePattern(LikeShape.GENERAL, expression)
+    return LikePattern(LikeShape.GENERAL, expression, bytes(max(literals, key=len)))

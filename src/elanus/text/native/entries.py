@@ -8,6 +8,8 @@ from typing import Any, Final
 import numpy as np
 
 from elanus.base.native.language import Array, data_of, entry, float32s, inline, int32s, int64s, uint8s
+from elanus.text.native.substrings import are_equal
+from elanus.text.native.substrings import mark_substring as mark_substring
 
 TABLE_FULL: Final = -1
 UNSUPPORTED: Final = -2
@@ -45,14 +47,6 @@ def _decode(address: int, size: int) -> int:
             return -1
         code = code << 6 | byte & 0x3F
     return int(code) if code < _CODE_POINTS else -1
-
-
-@inline
-def _are_equal(left: int, right: int, size: int) -> bool:
-    at = 0
-    while at < size and uint8s(left)[at] == uint8s(right)[at]:
-        at += 1
-    return at == size
 
 
 @entry
@@ -116,7 +110,7 @@ def split(
                 term = slots[probe & (slot_count - 1)] - 1
                 while term >= 0:
                     known = term_bounds[term]
-                    if term_bounds[term + 1] - known == size and _are_equal(terms + known, text + start, size):
+                    if term_bounds[term + 1] - known == size and are_equal(terms + known, text + start, size):
                         break
                     probe += 1
                     if probe - home > PROBES_MAX:

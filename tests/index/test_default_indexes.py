@@ -2,22 +2,29 @@
 
 import random
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
 
 from elanus.expr import evaluate, parse_filter
-from elanus.expr.execution import json_shredding
+from elanus.expr.execution import index_lookup, json_shredding
+from elanus.expr.operators.geometry import shape_of
 from elanus.index.registry import build_scalar, load_scalar
+from elanus.index.scalars import default_indexes, rtree
 from elanus.index.scalars.default_indexes import FIELDS_MAX, LABEL, PATHS_MAX, choose_paths, define_default_indexes
 from elanus.model.index import IndexDefinition
+from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import IndexFile
 from elanus.model.types import DataType
 from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.sealed import BuiltScalar, SealedSegment
+from elanus.testing.harness.standalone import World
 from tests.expr.mixed_documents import META, SCHEMA, build_batch, draw_case, draw_documents
 from tests.expr.test_set_operations import seal
+from tests.nodes.node_calls import FIELDS, Client, row, run
+from tests.nodes.test_documents import read_manifest
 
 
 def seal_twice(documents: list[Any]) -> tuple[SealedSegment, SealedSegment]:
@@ -77,3 +84,67 @@ def test_fields_are_limited_and_not_indexed_twice() -> None:
     definitions = define_default_indexes(schema, (by_path, IndexDefinition(2, "b", 200, "s0", {})), {})
     assert [definition.field_id for definition in definitions] == [101, *range(201, 200 + FIELDS_MAX)]
     assert not define_default_indexes(SCHEMA, (IndexDefinition(1, "a", 101, "meta", {"json_cast_type": "json"}),), {})
+
+
+def test_places_and_integers_displace_no_other_field() -> None:
+    kinds = [DataType.INT8, DataType.GEOMETRY, DataType.DOUBLE, *[DataType.VARCHAR] * (FIELDS_MAX - 2), DataType.JSON]
+    fields = [FieldSchema(200 + number, f"f{number}", kind) for number, kind in enumerate(kinds)]
+    for stop, last_ids in ((len(fields), [201]), (-1, [201, 200])):
+        definitions = define_default_indexes(CollectionSchema("c", (SCHEMA.primary, *fields[:stop])), (), {})
+        assert len(definitions) == FIELDS_MAX
+        assert [definition.field_id for definition in definitions[-len(last_ids) :]] == last_ids
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+def test_places_and_integers_are_indexed_until_turned_off(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng, row_count = random.Random(seed), 1100
+    monkeypatch.setattr(default_indexes, "ROWS_MIN", row_count)
+    monkeypatch.setattr(rtree, "_DECODED_AT_ONCE", 300)
+    points = [(rng.choice([-179.9, 0, 179.9]), rng.uniform(-90, 90)) for _ in range(row_count)]
+    places = [
+        rng.choice([f"POINT ({x} {y})", f"LINESTRING ({x} {y}, {x} {0.99 * y})", "POINT EMPTY", None])
+        for x, y in points
+    ]
+    places = [text and shape_of(text) for text in places]
+    sellers = [rng.choice([None, rng.randrange(-128, 128)]) for _ in range(row_count)]
+    filters = [
+        text.format(x=x, y=y, seller=rng.randrange(-128, 128))
+        for x, y in rng.sample(points, 2)
+        for text in (
+            "st_dwithin(place, 'POINT ({x} {y})', 300000)",
+            "not st_intersects(place, 'LINESTRING (-180 {y}, 180 {y})')",
+            "seller in [{seller}, 0, 1000]",
+            "seller != {seller} and seller > 120",
+        )
+    ]
+    fields = (
+        FieldSchema(0, "place", DataType.GEOMETRY, nullable=True),
+        FieldSchema(0, "seller", DataType.INT8, nullable=True),
+    )
+
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(*FIELDS, *fields))
+        await client.create()
+        await client.insert([row(key, place=places[key], seller=sellers[key]) for key in range(row_count)])
+        expected = [await client.ids(text) for text in filters]
+        await client.flush()
+        for rows_min, is_enabled, names in (
+            (2000, "true", {"place"}),
+            (1, "true", {"place", "seller"}),
+            (1, "false", set()),
+        ):
+            monkeypatch.setattr(default_indexes, "INTEGER_ROWS_MIN", rows_min)
+            properties = {"default_indexes.enabled": is_enabled}
+            await world.proxy.alter_collection(AlterPropertiesRequest(collection="c", properties=properties))
+            await world.restart()
+            await world.settle()
+            schema = (await world.proxy.describe_collection(CollectionRequest(collection="c"))).schema
+            (entry,) = (await read_manifest(world)).segments
+            indexed_ids = {index.field_id for index in entry.indexes}
+            assert {field.name for field in schema.fields[-2:] if field.field_id in indexed_ids} == names
+            with patch.object(index_lookup, "INDEXED") as lookups:
+                assert [await client.ids(text) for text in filters] == expected
+            assert lookups.inc.call_count >= 2 * len(names)
+
+    run(scenario)

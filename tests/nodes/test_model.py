@@ -228,6 +228,7 @@ def test_features_of_larger_collections_equal_the_model(feature: str, monkeypatc
     else:
         needs_index = compaction_policy.needs_index
         monkeypatch.setattr(default_indexes, "ROWS_MIN", 1)
+        monkeypatch.setattr(default_indexes, "INTEGER_ROWS_MIN", 1)
         for module in (compaction_policy, index_builds):
             monkeypatch.setattr(module, "needs_index", lambda *arguments: needs_index(*arguments[:3], rows_min=1))
         spy = patch.object(lookups, "members", wraps=lookups.members)

@@ -207,6 +207,8 @@ class RTree(ScalarType):
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
         """Build a packed R-tree of bounding boxes."""
+        if is_default_index(definition.index_id):
+            return build_default_index(field, column)
         return box_file(self.name, indexed_values(definition, field, column))
 
     def load(self, data: memoryview) -> ScalarIndex:

@@ -334,7 +334,7 @@ def _declare_schema() -> Iterator[Property]:
 def _declare_storage() -> Iterator[Property]:
     yield _switch(
         DEFAULT_INDEXES_PROPERTY,
-        "`false` removes the [default indexes](../guides/indexes.md#default-indexes) of strings, arrays and JSON.",
+        "`false` removes the [default indexes](../guides/indexes.md#default-indexes) of scalar fields.",
         default=True,
     )
     yield _switch(

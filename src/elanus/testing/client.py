@@ -77,6 +77,8 @@ def sent(field: FieldSchema, values: Sequence[Any]) -> IncomingField:
     filler: Any = 0
     if field.data_type.is_string:
         filler = ""
+    elif field.data_type is DataType.GEOMETRY:
+        filler = b""
     elif field.data_type is DataType.ARRAY:
         filler = []
     elif field.data_type is DataType.JSON:

@@ -37,7 +37,7 @@ from elanus.expr.binding.bound_tree import (
     Tree,
 )
 from elanus.expr.binding.constant_folding import BITWISE, COMPARISONS, is_number
-from elanus.expr.column_source import Scope, ShredSource
+from elanus.expr.column_source import SHRED_BYTES_MAX, Scope, ShredSource
 from elanus.expr.execution import json_shredding
 from elanus.expr.operators.arrays import ListView, compare_values, sorted_span, take_values
 from elanus.expr.operators.geometry import Shapes
@@ -46,8 +46,11 @@ from elanus.expr.operators.text_match import matching_rows
 from elanus.expr.operators.timestamps import add_interval
 from elanus.model.columns import Mask, Rows, Values
 
-_WHOLE_SHARE: Final = 8
-"""All geometries of a source are decoded and cached once at least one in this many is needed."""
+_WHOLE_SHARE: Final = 64
+"""All geometries of a source are decoded and cached once at least one in this many is needed.
+
+Decoding more than that share for each filter would cost more than a scan of the cached bounding boxes.
+"""
 
 
 class Truth(NamedTuple):
@@ -275,16 +278,23 @@ def _like(leaf: Like, scope: Scope) -> Truth:
 
 
 def _shapes(operand: Operand, scope: Scope) -> Shapes:
-    """Return the field's geometries in this scope. An immutable source caches them, unless few are needed."""
+    """Return the field's geometries in this scope. An immutable source may cache them."""
     source = scope.source
     key = ("shapes", operand.field_id)
     shapes = source.shreds.get(key, Shapes) if isinstance(source, ShredSource) else None
     if shapes is None:
-        if not isinstance(source, ShredSource) or _WHOLE_SHARE * scope.count < source.row_count:
+        if not isinstance(source, ShredSource) or not _should_cache_shapes(operand, scope):
             return Shapes.of(scope.column(operand.field_id).values)
         shapes = Shapes.of(source.column(operand.field_id).values)
         source.shreds.put(key, shapes)
     return shapes if scope.rows is None else shapes.take(scope.rows)
+
+
+def _should_cache_shapes(operand: Operand, scope: Scope) -> bool:
+    row_count = scope.source.row_count
+    if _WHOLE_SHARE * scope.count < row_count:
+        return False
+    return Shapes.estimate_bytes(scope.source.column(operand.field_id).nbytes, row_count) <= SHRED_BYTES_MAX
 
 
 def _exists(leaf: Exists, scope: Scope) -> Truth:

@@ -66,19 +66,24 @@ class Shapes:
 
     __slots__ = ("boxes", "nbytes", "shapes")
 
-    def __init__(self, shapes: npt.NDArray[Any], nbytes: int) -> None:
+    def __init__(self, shapes: npt.NDArray[Any], nbytes: int, boxes: npt.NDArray[np.float64] | None = None) -> None:
         self.shapes = shapes
-        self.boxes: npt.NDArray[np.float64] = _shapely().bounds(shapes)
+        self.boxes: npt.NDArray[np.float64] = _shapely().bounds(shapes) if boxes is None else boxes
         self.nbytes = nbytes
 
     @classmethod
     def of(cls, values: pa.Array) -> Shapes:
         """Decode stored WKB; empty bytes mean no geometry."""
-        return cls(_from_wkb(values, keeps_curves=False), int(values.nbytes) * 2 + _SHAPE_BYTES * len(values))
+        return cls(_from_wkb(values, keeps_curves=False), cls.estimate_bytes(int(values.nbytes), len(values)))
+
+    @staticmethod
+    def estimate_bytes(stored_bytes: int, row_count: int) -> int:
+        """Estimate the size in memory of a column's decoded geometries."""
+        return 2 * stored_bytes + _SHAPE_BYTES * row_count
 
     def take(self, rows: Rows) -> Shapes:
         """Return the rows at these indexes."""
-        return Shapes(self.shapes[rows], self.nbytes)
+        return Shapes(self.shapes[rows], self.nbytes, self.boxes[rows])
 
 
 Box = tuple[float, float, float, float]

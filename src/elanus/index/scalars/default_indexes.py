@@ -1,7 +1,8 @@
-"""Default indexes: inverted indexes that sealed segments get without a request, on the fields that filters often use.
+"""Default indexes: scalar indexes that sealed segments get without a request, on the fields that filters often use.
 
 Their definitions are derived from the schema, and each segment's data decide what is built. The files are those of
-INVERTED. A JSON field's index covers only its frequent paths, so filters on other paths scan.
+INVERTED, or of RTREE for a geometry. A JSON field's index covers only its frequent paths, so filters on other paths
+scan.
 """
 
 from __future__ import annotations
@@ -12,11 +13,13 @@ from typing import Any, Final
 
 import numpy as np
 
+from elanus.base.thresholds import DEFAULT_THRESHOLDS
 from elanus.expr.execution.json_shredding import BLOCK_BYTES, decoded_values
 from elanus.index.scalars.contract import Path
 from elanus.index.scalars.extract import column_values
 from elanus.index.scalars.inverted import keyed_file
 from elanus.index.scalars.json_index import build_path_index
+from elanus.index.scalars.rtree import box_file
 from elanus.model.columns import Column
 from elanus.model.index import IndexDefinition
 from elanus.model.properties import DEFAULT_INDEXES_PROPERTY, is_enabled
@@ -43,6 +46,8 @@ SAMPLE_ROWS_MAX: Final = 512
 """The most documents that are sampled to choose the JSON paths to index."""
 ROWS_MIN: Final = 4096
 """The fewest rows at which a segment gets default indexes. A smaller one is scanned in about the time of a lookup."""
+INTEGER_ROWS_MIN: Final = DEFAULT_THRESHOLDS.sorted_rows_max + 1
+"""The same for an integer field. A smaller segment sorts a field's numbers in memory once filters use it."""
 STRING_BYTES_MAX: Final = 128
 """The largest mean string length, in bytes, at which a field is indexed automatically.
 
@@ -55,6 +60,13 @@ An index of larger arrays would be little more than a second copy of them.
 """
 _OFFSET_BYTES: Final = 8
 _ELEMENT_TYPES: Final = (DataType.VARCHAR, DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64)
+_PRIORITIES: Final = {
+    DataType.JSON: 0,
+    **dict.fromkeys((DataType.VARCHAR, DataType.ARRAY), 1),
+    DataType.GEOMETRY: 2,
+    **dict.fromkeys((DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64), 3),
+}
+"""The field types that get a default index. Those with a lower number take the `FIELDS_MAX` places first."""
 
 
 def define_default_indexes(
@@ -62,25 +74,30 @@ def define_default_indexes(
 ) -> tuple[IndexDefinition, ...]:
     """Return the definitions of the scalar indexes that a collection gets without the user asking for them.
 
-    Fields that a `requested` index covers get none. The number of fields is limited, and JSON fields come first.
+    Fields that a `requested` index covers get none. The number of fields is limited; see `_PRIORITIES`.
     """
     if not is_enabled(properties, DEFAULT_INDEXES_PROPERTY):
         return ()
     fields = [field for field in schema.fields if _is_eligible(field)]
     fields = [field for field in fields if not any(_covers(index, field) for index in requested)]
-    fields.sort(key=lambda field: field.data_type is not DataType.JSON)
-    params = {"index_type": "INVERTED", "json_cast_type": "JSON"}
+    fields.sort(key=lambda field: _PRIORITIES[field.data_type])
     return tuple(
-        IndexDefinition(FIRST_ID + field.field_id, "", field.field_id, field.name, params)
+        IndexDefinition(FIRST_ID + field.field_id, "", field.field_id, field.name, _choose_params(field))
         for field in fields[:FIELDS_MAX]
     )
+
+
+def _choose_params(field: FieldSchema) -> dict[str, str]:
+    if field.data_type is DataType.GEOMETRY:
+        return {"index_type": "RTREE"}
+    return {"index_type": "INVERTED", "json_cast_type": "JSON"}
 
 
 def _is_eligible(field: FieldSchema) -> bool:
     if field.data_type is DataType.ARRAY:
         is_subfield = "[" in field.name  # Predicates on struct elements use no index.
         return field.element_type in _ELEMENT_TYPES and not is_subfield
-    return field.data_type in (DataType.VARCHAR, DataType.JSON) and not field.is_primary
+    return field.data_type in _PRIORITIES and not field.is_primary
 
 
 def _covers(index: IndexDefinition, field: FieldSchema) -> bool:
@@ -103,12 +120,16 @@ def list_requested_indexes(entry: SegmentEntry) -> list[IndexFile]:
 
 def is_worth_indexing(entry: SegmentEntry, field: FieldSchema) -> bool:
     """Return whether a segment has enough rows, and values of a suitable size, for a default index on `field`."""
+    if field.data_type.is_integer:
+        return entry.row_count >= INTEGER_ROWS_MIN and field.field_id in entry.ranges
     size_bytes = entry.field_bytes.get(field.field_id)
     if size_bytes is None or entry.row_count < ROWS_MIN:
         return False
     mean_bytes = size_bytes // entry.row_count - _OFFSET_BYTES
     if field.data_type is DataType.JSON:
         return mean_bytes > len("{}")  # An unused dynamic field needs none.
+    if field.data_type is DataType.GEOMETRY:
+        return mean_bytes > 0
     return mean_bytes <= (ARRAY_BYTES_MAX if field.data_type is DataType.ARRAY else STRING_BYTES_MAX)
 
 
@@ -116,6 +137,8 @@ def build_default_index(field: FieldSchema, column: Column) -> Sequence[memoryvi
     """Build the file of a field's default index."""
     if field.data_type is DataType.JSON:
         return build_path_index(LABEL, column, choose_paths(column))
+    if field.data_type is DataType.GEOMETRY:
+        return box_file(LABEL, column_values(column, field))
     return keyed_file(LABEL, column_values(column, field))
 
 

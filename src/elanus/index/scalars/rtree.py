@@ -29,13 +29,16 @@ NODE_BOXES: Final = 16
 """The number of child boxes that one R-tree node covers."""
 COARSE_NODES: Final = 256
 """The fewest nodes that an R-tree level must have to be used for estimating how many boxes a query intersects."""
+_DECODED_AT_ONCE: Final = 2048
+"""Decoding this many geometries holds the GIL for a few milliseconds."""
 _CANDIDATE_COST: Final = 40.0
 """The cost of reading one geometry and testing it against a spatial filter. Comparing two numbers costs 1."""
 
 
 def box_file(index_type: str, indexed: IndexedValues) -> Sequence[memoryview]:
     """Build an R-tree file over geometries in their stored form."""
-    boxes = Shapes.of(indexed.values).boxes
+    starts = range(0, max(1, len(indexed.values)), _DECODED_AT_ONCE)
+    boxes = np.concatenate([Shapes.of(indexed.values[start : start + _DECODED_AT_ONCE]).boxes for start in starts])
     non_empty = np.flatnonzero(~np.isnan(boxes).any(axis=1))
     order = non_empty[tiled_order(boxes[non_empty])]
     levels = [boxes[order]]

@@ -5,10 +5,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import numpy as np
-import numpy.typing as npt
 
 from elanus.model.columns import Mask
 from elanus.text.analyzer import Analyzer
@@ -17,7 +16,7 @@ from elanus.text.edit_distance import find_similar_terms
 from elanus.text.positions import Occurrences
 
 COMPILED_MIN: Final = 1 << 18
-"""With fewer occurrences in total, the kernel does not justify numba's memory."""
+"""With fewer occurrences in total, the kernel is used once it is loaded, but does not justify its compiler."""
 _NEAREST_COST: Final = 8
 """Cost of finding the next occurrence of another term, relative to marking one text."""
 
@@ -90,10 +89,9 @@ class Phrase:
             np.array([self.positions[position] for position in order]),
             self.slop,
         )
-        stands = PhraseOccurrences(_read_only(occurrences.texts), _read_only(occurrences.positions))
-        if len(stands.texts) < COMPILED_MIN or stands.positions.dtype != np.uint16:
-            return texts_with_phrase.reference(stands, query, occurrences.text_count).view(np.bool_)
-        return texts_with_phrase.soon(stands, query, occurrences.text_count).view(np.bool_)
+        stands = PhraseOccurrences(occurrences.texts, occurrences.positions)
+        match = texts_with_phrase.now if len(stands.texts) < COMPILED_MIN else texts_with_phrase.soon
+        return match(stands, query, occurrences.text_count).view(np.bool_)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,13 +112,6 @@ class FuzzyMatch:
         similar = find_similar_terms(occurrences.terms, self.words, self.edits_max)
         starts, stops = occurrences.starts[similar].tolist(), occurrences.starts[similar + 1].tolist()
         return occurrences.mask(list(map(slice, starts, stops)))
-
-
-def _read_only(values: npt.NDArray[Any]) -> npt.NDArray[Any]:
-    """Return a read-only view, like a mapped file's arrays, so that numba compiles only one signature."""
-    view = values.view()
-    view.flags.writeable = False
-    return view
 
 
 def term_match(analyzer: Analyzer, text: str, count_min: int = 1) -> TermMatch:

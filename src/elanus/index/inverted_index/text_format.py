@@ -40,6 +40,7 @@ from elanus.model.columns import Mask
 from elanus.model.types import Metric
 from elanus.text.hashing import hash_terms
 from elanus.text.native import KERNEL, request_kernel
+from elanus.text.native.structs import ENTRY as ENTRY
 from elanus.text.positions import Occurrences
 
 COMPRESSED_VERSION: Final = 4
@@ -93,9 +94,7 @@ class TermEntry(NamedTuple):
 
 
 ENTRY_STRUCT: Final = struct.Struct("<IIiIqqIIIBBH")
-ENTRY: Final = np.dtype(
-    [(name, f"<{code}") for name, code in zip(TermEntry.__match_args__, ENTRY_STRUCT.format[1:], strict=True)]
-)
+"""The layout of `ENTRY`, for reading a single one."""
 
 
 class _Lists(NamedTuple):

@@ -16,7 +16,6 @@ import pyarrow as pa
 
 from elanus.base.array_types import Floats64
 from elanus.base.cache_miss import FileBlocks
-from elanus.base.jit import Kernel
 from elanus.expr.binding.bound_tree import MatchText, RowLeaf
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.index.columns.sparse import Dimensions, hash_term
@@ -56,6 +55,7 @@ from elanus.index.scalars.text_index import FUZZY_EFFORT, FUZZY_ROW_EFFORT_MAX, 
 from elanus.index.sections import ByteRange, SectionReader
 from elanus.text.edit_distance import find_similar_terms
 from elanus.text.matching import COMPILED_MIN, FuzzyMatch, Phrase, TermMatch
+from elanus.text.native.calls import KernelCall
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -187,7 +187,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         for number in pending:
             self._is_list_verified[number] = True
 
-    def _run(self, kernel: Kernel[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
+    def _run(self, kernel: KernelCall[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
         """Call `kernel`: its compiled version if that is loaded, and otherwise its NumPy fallback.
 
         The call starts loading the compiled version only if the index has many tokens.
@@ -260,7 +260,7 @@ class TextPostings(InvertedIndex[WeightedEntries]):
         if mask is not None and mask.count <= LISTED_SHARE_MAX * self.row_count:
             if not mask.count:
                 return np.empty(0, np.float32), _NO_ROWS
-            listed = np.array(mask.rows)  # A copy is writable, so numba compiles only one signature.
+            listed = mask.rows
             mask = None
         run = best_documents.soon if min(weights.tolist()) >= WEIGHT_MIN else best_documents.reference
         k = min(k, self.row_count)

@@ -1,4 +1,4 @@
-"""The phrase matching kernel.
+"""Phrase matching in occurrences, by the text kernel (`native.phrases`) or its NumPy fallback.
 
 Each occurrence's position is shifted back by its term's offset in the phrase. A text matches if one occurrence of each
 term can then be chosen so that all lie within `slop` positions.
@@ -13,15 +13,14 @@ import numpy.typing as npt
 
 from elanus.base.array_types import Ints64, Uints8, Uints16, Uints32
 from elanus.base.chunked_numpy import distinct, repeat_in_chunks
-from elanus.base.jit import kernel, part
+from elanus.text.native import KERNEL
+from elanus.text.native.calls import with_fallback
+from elanus.text.native.phrases import FAR as FAR
+from elanus.text.native.phrases import SCANNED as SCANNED
+from elanus.text.native.phrases import STRIDE as STRIDE
 
 _SEARCH_COST: Final = 32
 """Cost of a binary search for one text, relative to scanning one entry."""
-STRIDE: Final = 8
-FAR: Final = 64
-"""The initial stride for skipping occurrences, and the distance beyond which the stride doubles each time."""
-SCANNED: Final = 64
-"""The second term's occurrences are scanned in full if they are at most this many times the first term's."""
 
 
 class PhraseOccurrences(NamedTuple):
@@ -103,88 +102,13 @@ def _concatenated_ranges(firsts: Ints64, counts: Ints64) -> Ints64:
     return np.asarray(np.arange(int(ends[-1]) if len(ends) else 0) + repeat_in_chunks(firsts - ends + counts, counts))
 
 
-@part
-def _text_from(texts: Uints32, begin: int, end: int, text: int) -> int:
-    """Gallop to the first index in [begin, end) whose text is >= `text`; return `end` if there is none."""
-    low, stride = begin, STRIDE
-    while low + stride < end and texts[low + stride] < text:
-        low += stride
-        stride += stride * (low - begin >= FAR)
-    while stride > STRIDE:
-        stride >>= 1
-        if low + stride < end and texts[low + stride] < text:
-            low += stride
-    while low < end and texts[low] < text:
-        low += 1
-    return low
-
-
-@part
-def _within_slop(positions: Uints16, begins: Ints64, ends: Ints64, query: PhraseQuery) -> bool:
-    """Return whether the occurrences [begins, ends) in one text contain a match within the slop.
-
-    Positions ascend, so after a mismatch only the leftmost occurrence needs to advance. Modifies `begins`.
-    """
-    while True:
-        first, left = 0, np.int64(positions[begins[0]]) - query.positions[0]
-        right = left
-        for term in range(1, len(begins)):
-            moved = np.int64(positions[begins[term]]) - query.positions[term]
-            if moved < left:
-                first, left = term, moved
-            right = max(right, moved)
-        if right - left <= query.slop:
-            return True
-        begins[first] += 1
-        if begins[first] == ends[first]:
-            return False
-
-
-@part
-def _shared_positions(texts: Uints32, query: PhraseQuery, mask: Uints8) -> Ints64:
-    """Mark the first term's texts with 1, or 2 if they have the second term too; return where it starts in those.
-
-    There is no searching, so no memory access depends on another.
-    """
-    for text in texts[query.begins[0] : query.ends[0]]:
-        mask[text] = 1
-    positions, count = np.empty(query.ends[0] - query.begins[0], np.int64), 0
-    for at in range(query.begins[1], query.ends[1]):
-        if mask[texts[at]] == 1:
-            mask[texts[at]] = 2
-            positions[count] = at
-            count += 1
-    return positions
-
-
-@kernel(texts_with_phrase_numpy)
+@with_fallback(texts_with_phrase_numpy)
 def texts_with_phrase(stands: PhraseOccurrences, query: PhraseQuery, text_count: int) -> Uints8:
     """Return 1 for each matching text and 0 otherwise, iterating over the texts of the rarest term."""
-    mask = np.zeros(text_count, np.uint8)
-    texts, stops, term_count = stands.texts, query.ends, len(query.begins)
-    begins, ends = query.begins.copy(), query.begins.copy()
-    scans = stops[1] - begins[1] <= SCANNED * (stops[0] - begins[0])
-    positions, shared = _shared_positions(texts, query, mask) if scans else begins, 0
-    while ends[0] < stops[0]:
-        text = texts[ends[0]]
-        if scans:
-            is_shared = mask[text] == 2
-            mask[text] = 0
-            if not is_shared:
-                ends[0] += 1
-                continue
-            ends[1] = positions[shared]
-            shared += 1
-        met = 0
-        while met < term_count:
-            begin = _text_from(texts, ends[met], stops[met], text)
-            end = begin
-            while end < stops[met] and texts[end] == text:
-                end += 1
-            begins[met], ends[met] = begin, end
-            if begin == end:
-                break
-            met += 1
-        if met == term_count:
-            mask[text] = _within_slop(stands.positions, begins, ends, query)
+    if stands.positions.dtype != np.uint16 or len(query.begins) < 2:
+        return texts_with_phrase_numpy(stands, query, text_count)
+    occurrences = np.ascontiguousarray(stands.texts, np.uint32), np.ascontiguousarray(stands.positions)
+    terms = np.array([query.begins, query.begins, query.ends, query.positions], np.int64)
+    shared, mask = np.empty(query.ends[0] - query.begins[0], np.int64), np.zeros(text_count, np.uint8)
+    KERNEL.entries["mark_occurring_phrase"](*occurrences, *terms, len(query.begins), query.slop, shared, mask)
     return mask

@@ -1,4 +1,4 @@
-"""The text kernel: a native program (`base.native`) that splits texts, hashes terms, and inverts and packs postings.
+"""The text kernel: a native program (`base.native`) that analyzes texts, and builds and searches their postings.
 
 Each caller has a NumPy fallback with the same results, which runs until the kernel is compiled. Nothing waits for that.
 """

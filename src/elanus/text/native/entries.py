@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final
-
-import numpy as np
+from typing import Final
 
 from elanus.base.native.language import Array, data_of, entry, float32s, inline, int32s, int64s, uint8s
+from elanus.text.native.growing_postings import append_postings as append_postings
+from elanus.text.native.growing_postings import count_postings as count_postings
+from elanus.text.native.growing_postings import score_postings as score_postings
+from elanus.text.native.phrases import intersect_lists as intersect_lists
+from elanus.text.native.phrases import mark_occurring_phrase as mark_occurring_phrase
+from elanus.text.native.phrases import mark_phrase as mark_phrase
+from elanus.text.native.postings import best_documents as best_documents
+from elanus.text.native.postings import count_documents as count_documents
+from elanus.text.native.postings import unpack_lists as unpack_lists
+from elanus.text.native.structs import widen
 from elanus.text.native.substrings import are_equal
 from elanus.text.native.substrings import mark_substring as mark_substring
 
@@ -19,8 +26,6 @@ PROBES_MAX: Final = 512
 _CODE_POINTS: Final = 0x110000
 _HASH_FACTOR: Final = 0x2545F4914F6CDD1D
 _WORD: Final = 0xFFFFFFFF
-_widen: Final[Callable[[Any], Any]] = np.int64
-"""In compiled code, `int` keeps a value's width and leaves it unsigned."""
 
 
 def define(module: object, target: object) -> None:
@@ -36,13 +41,13 @@ def _character_bytes(lead: int) -> int:
 def _decode(address: int, size: int) -> int:
     """Return the character of several bytes that starts these `size` bytes, or -1 if they are malformed."""
     data = uint8s(address)
-    lead = _widen(data[0])
+    lead = widen(data[0])
     width = _character_bytes(lead)
     if lead < 0xC0 or width > size:
         return -1
     code = lead & (0x7F >> width)
     for at in range(1, width):
-        byte = _widen(data[at])
+        byte = widen(data[at])
         if byte & 0xC0 != 0x80:
             return -1
         code = code << 6 | byte & 0x3F
@@ -55,8 +60,8 @@ def bound_tokens(data: Array, size: int, inside: Array) -> int:
     text, is_inside = uint8s(data_of(data)), uint8s(data_of(inside))
     count, was_inside = 0, 0
     for at in range(size):
-        byte = _widen(text[at])
-        may_be_inside = _widen(is_inside[byte]) | byte >> 7
+        byte = widen(text[at])
+        may_be_inside = widen(is_inside[byte]) | byte >> 7
         count += (may_be_inside & ~was_inside) + (byte >> 7 & byte >> 6)
         was_inside = may_be_inside
     return count
@@ -94,7 +99,7 @@ def split(
         while at < stop:
             start, state, width = at, 0, 0
             while at < stop:
-                code, width = _widen(uint8s(text)[at]), 1
+                code, width = widen(uint8s(text)[at]), 1
                 if code >= 0x80:
                     code, width = _decode(text + at, stop - at), _character_bytes(code)
                     if code < 0:
@@ -143,7 +148,7 @@ def hash_terms(data: Array, offsets: Array, term_count: int, bytes_max: int, tab
     for term in range(term_count):
         state = _WORD
         for at in range(bounds[term], min(bounds[term + 1], bounds[term] + bytes_max)):
-            state = steps[(state ^ _widen(text[at])) & 0xFF] ^ state >> 8
+            state = steps[(state ^ widen(text[at])) & 0xFF] ^ state >> 8
         int32s(data_of(hashes))[term] = state ^ _WORD
     return 0
 
@@ -154,7 +159,7 @@ def list_keys(numbers: Array, offsets: Array, text_count: int, dimensions: Array
     terms, bounds, hashes = int32s(data_of(numbers)), int64s(data_of(offsets)), int32s(data_of(dimensions))
     for number in range(text_count):
         for token in range(bounds[number], bounds[number + 1]):
-            int64s(data_of(keys))[token] = number << 32 | _widen(hashes[terms[token]]) & _WORD
+            int64s(data_of(keys))[token] = number << 32 | widen(hashes[terms[token]]) & _WORD
     return 0
 
 
@@ -170,7 +175,7 @@ def count_keys(keys: Array, offsets: Array, text_count: int, entry_offsets: Arra
         firsts[number] = count
         for token in range(bounds[number], bounds[number + 1]):
             key = int64s(start)[token]
-            is_new = _widen(key != previous)
+            is_new = widen(key != previous)
             count, previous, length = count + is_new, key, length * (1 - is_new) + 1
             int32s(start)[2 * count - 2] = key
             float32s(start)[2 * count - 1] = length
@@ -219,7 +224,7 @@ def pack(words: Array, values: Array, bounds: Array, first_bits: Array, widths: 
         bit, width = int64s(data_of(first_bits))[sequence], int64s(data_of(widths))[sequence]
         word, filled, pending = bit >> 5, bit & 31, 0
         for at in range(ends[sequence], ends[sequence + 1]):
-            pending |= _widen(numbers[at]) << filled
+            pending |= widen(numbers[at]) << filled
             filled += width
             stream[word] |= pending
             step = filled >> 5
@@ -235,7 +240,7 @@ def unpack(words: Array, values: Array, bounds: Array, first_bits: Array, widths
     for sequence in range(sequence_count):
         bit, width = int64s(data_of(first_bits))[sequence], int64s(data_of(widths))[sequence]
         for at in range(ends[sequence], ends[sequence + 1]):
-            pair = _widen(stream[bit >> 5]) & _WORD | _widen(stream[(bit >> 5) + 1]) << 32
+            pair = widen(stream[bit >> 5]) & _WORD | widen(stream[(bit >> 5) + 1]) << 32
             numbers[at] = pair >> (bit & 31) & ((1 << width) - 1)
             bit += width
     return 0

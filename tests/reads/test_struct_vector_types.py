@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
+import pyarrow as pa
 import pytest
 
 from elanus.index import registry
 from elanus.index.columns.vector_arrays import MultiVectors, pack_vector_array_queries
 from elanus.index.errors import IndexParameterError
+from elanus.model.elements import NULL_VALUES
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.from_json import incoming_field_of, vector_list
+from elanus.rows import from_arrow
+from elanus.rows.from_json import WrittenValueError, incoming_field_of, vector_list
 from tests.support.servers import LocalServer
 from tests.wire.rest.rest_client import RestClient
 
@@ -103,3 +107,26 @@ def test_an_index_must_fit_the_element_type(kind: DataType, index_type: str, met
     field = FieldSchema(101, "s[a]", DataType.ARRAY_OF_VECTOR, element_type=kind, type_params={"dim": "8"})
     with pytest.raises(IndexParameterError):
         registry.validate_definition({"index_type": index_type, "metric_type": metric}, field)
+
+
+@pytest.mark.parametrize("kind", [DataType.FLOAT_VECTOR, *KINDS], ids=lambda kind: kind.label)
+@pytest.mark.parametrize("numbers", [pa.float64(), pa.int16()], ids=str)
+def test_a_table_is_converted_as_its_values_are_but_as_a_whole(kind: DataType, numbers: pa.DataType) -> None:
+    has_nulls = kind in NULL_VALUES
+    field = FieldSchema(
+        0,
+        "s[v]",
+        DataType.ARRAY_OF_VECTOR,
+        element_type=kind,
+        element_nullable=has_nulls,
+        type_params={"dim": str(DIMENSION)},
+    )
+    rows: list[Any] = drawn(kind, 6).tolist()
+    rows[2], rows[3], rows[4] = None, [], [None, rows[4][0]] if has_nulls else rows[4][:1]
+    expected = incoming_field_of(field, rows[1:]).column
+    for vector_type in (pa.list_(numbers), pa.list_(numbers, field.width)):
+        with patch.object(from_arrow, "incoming_field_of", side_effect=AssertionError):
+            column = from_arrow.table_column(field, pa.array(rows, pa.list_(vector_type))[1:]).column
+        assert column.values == expected.values and np.array_equal(column.valid, expected.valid)  # type: ignore[arg-type]
+    with pytest.raises(WrittenValueError, match="takes ArrayOfVector, and value 0"):
+        from_arrow.table_column(field, pa.array([[[1] * (field.width + 1)]], pa.list_(pa.list_(numbers))))

@@ -17,6 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type, as_stored, from_arrow
+from elanus.model.elements import null_vectors
 from elanus.model.requests import IncomingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
@@ -151,6 +152,8 @@ def _column(field: FieldSchema, array: pa.Array) -> Column | None:
         return _vectors(field, array)
     if kind is DataType.SPARSE_FLOAT_VECTOR and pa.types.is_struct(provided):
         return _sparse_vectors(field, array)
+    if kind is DataType.ARRAY_OF_VECTOR and is_list(provided) and is_list(provided.value_type):
+        return _vector_lists(field, array)
     return None
 
 
@@ -251,6 +254,28 @@ def _vectors(field: FieldSchema, array: pa.Array) -> Column | None:
     whole = np.zeros((len(array), matrix.shape[1]), matrix.dtype)
     whole[valid] = matrix
     return Column(whole, valid)
+
+
+def _vector_lists(field: FieldSchema, array: pa.Array) -> Column | None:
+    """Convert lists of lists of numbers. Return None for what is unusual or wrong, which is converted by value."""
+    kind, elements = field.vector_type, array.flatten()
+    numbers = elements.flatten()
+    is_numeric = pa.types.is_floating(numbers.type) or pa.types.is_integer(numbers.type)
+    if not is_numeric or numbers.null_count or (elements.null_count and not field.element_nullable):
+        return None
+    if (np.asarray(pc.list_value_length(elements).drop_null()) != field.width).any():
+        return None
+    try:
+        stored = _stored_numbers(kind, numbers.to_numpy(zero_copy_only=False)).reshape(-1, field.width)
+    except WrittenValueError:
+        return None
+    if elements.null_count:
+        present, stored = stored, null_vectors(kind, len(elements), field.width)
+        stored[np.asarray(elements.is_valid())] = present
+    counts = np.asarray(pc.list_value_length(array).fill_null(0), np.int64)
+    offsets = np.concatenate(([0], np.cumsum(counts))) * (field.width * stored.itemsize)
+    rows = pa.Array.from_buffers(pa.large_binary(), len(array), [None, pa.py_buffer(offsets), pa.py_buffer(stored)])
+    return Column(rows, np.asarray(array.is_valid()) if array.null_count else None)
 
 
 def _sparse_vectors(field: FieldSchema, array: pa.Array) -> Column | None:

@@ -495,15 +495,12 @@ def _vector_lists(data: bytes, entry: walk.Entry, name: str, dimension: int) -> 
     if len(members) > 1 or member not in _ELEMENT_VECTOR_TYPES:
         raise BadParameterError(f"the vectors of field {name} are not dense vectors of one type")
     kind = _ELEMENT_VECTOR_TYPES[member]
-    lists = list(map(attrgetter("float_vector.data" if kind is DataType.FLOAT_VECTOR else member), rows))
-    lengths = np.fromiter(map(len, lists), np.int64, len(lists))
+    lists = list(map(_packed_floats if kind is DataType.FLOAT_VECTOR else attrgetter(member), rows))
+    sizes = np.fromiter(map(len, lists), np.int64, len(lists))
     dtype = np.dtype(NUMPY_DTYPES[kind])
-    if kind is DataType.FLOAT_VECTOR:
-        values = np.fromiter(chain.from_iterable(lists), dtype, int(lengths.sum()))
-    elif (lengths % dtype.itemsize).any():
+    if (sizes % dtype.itemsize).any():
         raise BadParameterError(f"the data of field {name} is not of its type {kind.label}")
-    else:
-        values, lengths = np.frombuffer(b"".join(lists), dtype), lengths // dtype.itemsize
+    values, lengths = np.frombuffer(b"".join(lists), dtype), sizes // dtype.itemsize
     flags = list(map(_OWN_FLAGS, rows))
     if kind not in NULL_VALUES:
         if not all(map(all, flags)):
@@ -521,6 +518,15 @@ def _vector_lists(data: bytes, entry: walk.Entry, name: str, dimension: int) -> 
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(lengths)))
     buffers = [None, pa.py_buffer(offsets * dtype.itemsize), pa.py_buffer(values)]
     return pa.Array.from_buffers(pa.large_binary(), len(lists), buffers), kind if values.size else DataType.NONE
+
+
+def _packed_floats(row: Any) -> memoryview:
+    """Return the bytes of a `VectorField`'s floats, without making a Python float of each."""
+    floats = row.float_vector
+    if not floats.data:
+        return memoryview(b"")
+    floats.DiscardUnknownFields()  # Now the message ends with its packed values.
+    return memoryview(floats.SerializeToString())[-4 * len(floats.data) :]
 
 
 def _no_vectors(data_type: DataType, dimension: int) -> Values:

@@ -100,7 +100,7 @@ CASES = {
     Way.LISTS: Case(SegmentState.OTHER_INDEX, lambda: open_other("IVF_FLAT", nlist=16)),
     Way.OTHER_INDEX: Case(SegmentState.OTHER_INDEX, lambda: open_other("IVF_FLAT", "PLUGIN", nlist=16)),
 }
-TESTED_APART = {Way.POST_FILTERED_WALK, Way.POSTINGS}
+TESTED_APART = {Way.POST_FILTERED_WALK, Way.POSTINGS, Way.ONE_BIT_SCAN}
 
 
 def find_first_way(search: Callable[[], object]) -> str:

@@ -15,6 +15,7 @@ from elanus.index.errors import IndexParameterError, IndexTypeNotServedError
 from elanus.index.inverted_index.minhash_lsh import MinHashLsh
 from elanus.index.inverted_index.sparse_index import SparseInverted
 from elanus.index.scalar_types import auto_scalar
+from elanus.index.sign_codes import SignCodes
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
@@ -48,11 +49,24 @@ def auto_metric(field: FieldSchema) -> Metric:
     return _OTHER_METRICS.get(field.data_type, AUTO_METRIC)
 
 
+def prefer_sign_codes(params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex | None:
+    """Return the 1-bit codes that a definition's segments get in place of a graph, or None if they get none.
+
+    That is AUTOINDEX with a MAX_SIM metric on float vectors. It still resolves to HNSW, whose search parameters it
+    takes, since older segments keep their graphs and a cluster builds graphs until every node can read the codes.
+    """
+    is_automatic = params.get("index_type", "").upper() in ("", Auto.name)
+    if is_automatic and params.get("metric_type") in SignCodes.metrics and field.vector_type in FLOAT_TYPES:
+        return SignCodes().resolve(params, field)
+    return None
+
+
 class Auto(Declaration):
     """The AUTOINDEX type.
 
-    It uses HNSW for dense vectors and arrays of them, an inverted index for sparse vectors, MINHASH_LSH for MinHash
-    signatures, brute force for other binary vectors, and a type that suits the field for scalars.
+    It uses HNSW for dense vectors and arrays of them (but see `prefer_sign_codes`), an inverted index for sparse
+    vectors, MINHASH_LSH for MinHash signatures, brute force for other binary vectors, and a type that suits the field
+    for scalars.
     """
 
     name = "AUTOINDEX"

@@ -29,9 +29,17 @@ POSTINGS: Final = "postings"
 SCAN: Final = "scan"
 SQ8_SCAN: Final = "sq8 scan"
 TWO_BIT_SCAN: Final = "two-bit scan"
+ONE_BIT_SCAN: Final = "one-bit scan"
 THEN: Final = ", then "
 """The separator between the strategies of a search that fell back from one to another."""
-_FAMILIES: Final = {"HNSW": GRAPH, "DISKANN": GRAPH, "IVF": IVF, "SCANN": IVF, "SPARSE": POSTINGS}
+_FAMILIES: Final = {
+    "HNSW": GRAPH,
+    "DISKANN": GRAPH,
+    "IVF": IVF,
+    "SCANN": IVF,
+    "SPARSE": POSTINGS,
+    "SIGN_CODES": ONE_BIT_SCAN,
+}
 """The search strategy that a profile reports for an index, keyed by a word in the name of the index's type."""
 _WAYS: Final = {
     GRAPH: Way.POST_FILTERED_WALK,
@@ -42,6 +50,7 @@ _WAYS: Final = {
     SCAN: Way.BRUTE_FORCE,
     SQ8_SCAN: Way.SQ8_SCAN,
     TWO_BIT_SCAN: Way.TWO_BIT_SCAN,
+    ONE_BIT_SCAN: Way.ONE_BIT_SCAN,
 }
 """The detailed search method (`Way`) that a profile reports for each strategy, unless the planner names another."""
 _QUERY_VALUES: Final = ("radius", "range_filter")

@@ -58,6 +58,7 @@ from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scalars.text_index import WORDS
 from elanus.index.scan.flat import Flat
 from elanus.index.scan_only import SCAN_ONLY, ScanOnlyIndex, build_scan_only, overflows
+from elanus.index.sign_codes import SignCodes
 from elanus.index.vector_array_calibration import add_calibration
 from elanus.index.vector_array_index import (
     RETRIEVAL_ANN_RATIO,
@@ -110,7 +111,7 @@ _OTHER_TYPES: Final[tuple[IndexType, ...]] = (
 OFFSET_CACHE: Final = "indexoffsetcache.enabled"
 INDEX_TYPES: Final[Mapping[str, IndexType]] = {kind.name.upper(): kind for kind in (*_FILE_TYPES, *_OTHER_TYPES)}
 _ALIASES: Final = {"MARISA-TRIE": "TRIE", "": "AUTOINDEX"}
-_BY_FILE: Final = {kind.name: kind for kind in _FILE_TYPES}
+_BY_FILE: Final = {kind.name: kind for kind in (*_FILE_TYPES, SignCodes())}
 _SCALARS: Final = {kind.name: kind for kind in SCALAR_TYPES}
 _POSTINGS_TYPES: Final = (SparseInverted.name, SparseWand.name, WORDS)
 
@@ -258,6 +259,8 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, non_null: Bools |
     if resolved.index_type not in _BY_FILE:
         kind = FramedIndexType(kind)
     with as_build_error(resolved.index_type):
+        if isinstance(kind, SignCodes):
+            return kind.build(resolved, vectors, threads)
         if isinstance(vectors, MultiVectors):
             if resolved.metric in LIST_METRICS:
                 file = build_vector_array_index(kind, resolved, vectors, threads)
@@ -334,7 +337,7 @@ def builds_in_place(index_type: str) -> bool:
 
     The default for plug-ins is False.
     """
-    return bool(getattr(find_index_type(index_type), "builds_in_place", False))
+    return bool(getattr(_BY_FILE.get(index_type) or find_index_type(index_type), "builds_in_place", False))
 
 
 def starts_from_base(index_type: str) -> bool:
@@ -342,7 +345,7 @@ def starts_from_base(index_type: str) -> bool:
 
     The default for plug-ins is False.
     """
-    return bool(getattr(find_index_type(index_type), "starts_from_base", False))
+    return bool(getattr(_BY_FILE.get(index_type) or find_index_type(index_type), "starts_from_base", False))
 
 
 def read_reusable_efforts(resolved: ResolvedIndex, parts: Sequence[memoryview]) -> tuple[Effort, ...]:
@@ -385,7 +388,7 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
 
     if SCAN_ONLY in trailer.params:
         return ScanOnlyIndex(trailer, len(data))
-    if is_vector_array_index(trailer):
+    if is_vector_array_index(trailer) and not isinstance(kind, SignCodes):
         return VectorArrayIndex(data, open_one)
     if is_nullable_index(trailer):
         return NullableIndex(data, open_one)

@@ -19,7 +19,6 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from elanus.base.errors import check
 from elanus.index.calibrate import candidates_for
 from elanus.index.columns.vector_arrays import (
     BINARY_LIST_METRICS,
@@ -28,6 +27,7 @@ from elanus.index.columns.vector_arrays import (
     PRODUCT_NS,
     MultiVectors,
     packed_bits,
+    unpack_query,
 )
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import (
@@ -131,11 +131,10 @@ class VectorArrayIndex(PlanningIndex):
         """
         result = empty_best_rows(len(queries), k, self.metric)
         for position, query in enumerate(queries):
-            floats = query[~np.isnan(query)]
-            check(len(floats) % self.dimension == 0, "the query length is not a multiple of the dimension")
-            if not len(floats) or not self._inner.row_count:
+            vectors = unpack_query(query, self.dimension)
+            if not len(vectors) or not self._inner.row_count:
                 continue
-            rows, scores = self._candidates(floats.reshape(-1, self.dimension), k, params)
+            rows, scores = self._candidates(vectors, k, params)
             if mask is not None:
                 passing = mask.contains(rows)
                 rows, scores = rows[passing], scores[passing]

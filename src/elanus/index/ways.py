@@ -46,6 +46,7 @@ class Way(StrEnum):
     SQ8_ESTIMATES = auto()
     LISTS = auto()
     POSTINGS = auto()
+    ONE_BIT_SCAN = auto()
     OTHER_INDEX = auto()
 
 

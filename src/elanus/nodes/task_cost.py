@@ -14,6 +14,7 @@ import numpy as np
 from elanus.base.limits import MIB
 from elanus.index.contract import ResolvedIndex
 from elanus.index.registry import builds_in_place, streamed_build_bytes
+from elanus.index.sign_codes import SignCodes, measure_code
 from elanus.model.columns import NUMPY_DTYPES
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import DeleteFile, SegmentEntry
@@ -75,6 +76,9 @@ def is_built_in_place(field: FieldSchema, resolved: ResolvedIndex) -> bool:
 
 def index_build_bytes(entry: SegmentEntry, field: FieldSchema, resolved: ResolvedIndex) -> int:
     """Estimate the memory needed to build this index in this segment."""
+    if resolved.index_type == SignCodes.name:  # It streams the mapped vectors.
+        vector_bytes = field.dimension * np.dtype(NUMPY_DTYPES[field.vector_type]).itemsize
+        return entry.vectors[field.field_id].size_bytes // vector_bytes * measure_code(field.dimension)
     needed_bytes = build_bytes(entry, field, in_place=is_built_in_place(field, resolved))
     return min(needed_bytes, streamed_build_bytes(resolved, field, entry.row_count) or needed_bytes)
 

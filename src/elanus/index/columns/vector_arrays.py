@@ -10,10 +10,11 @@ dimension (0 or 1 for binary vectors), padded with NaN.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Final
+from itertools import pairwise
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -24,7 +25,7 @@ from elanus.base.errors import InvariantError, check
 from elanus.index.columns.binary import BinaryVectors
 from elanus.index.columns.whole_query_scan import ScoredRows
 from elanus.index.contract import Floats, RowMask, Rows
-from elanus.index.vectors import Stored, Vectors, as_float32, normalize, squared_norms
+from elanus.index.vectors import SAFE_SQUARE_MAX, SAFE_SQUARE_MIN, Stored, Vectors, as_float32, normalize, squared_norms
 from elanus.model.columns import NUMPY_DTYPES
 from elanus.model.elements import non_null_vector_mask
 from elanus.model.schema import FieldSchema
@@ -43,8 +44,43 @@ LIST_METRICS: Final = frozenset(INNER_METRICS)
 BINARY_LIST_METRICS: Final = frozenset({Metric.MAX_SIM_HAMMING, Metric.MAX_SIM_JACCARD})
 MULTI_METRICS: Final = LIST_METRICS - BINARY_LIST_METRICS
 """The MAX_SIM metrics for arrays of float and int8 vectors."""
+BLOCK_FLOATS: Final = 1 << 17
+"""About this many stored values, or scores of pairs, are handled at a time, so that they stay in the CPU's cache."""
 PRODUCT_NS: Final = 0.2
 """The cost of comparing one dimension of a query vector with a stored vector, in nanoseconds."""
+
+
+class RowBlock(NamedTuple):
+    """The vectors of some rows: `rows` is their part of a list, and `starts` has each row's offset in `elements`.
+
+    `elements` numbers the vectors across the column. It is a slice if they are adjacent, which spares their copy.
+    """
+
+    rows: slice
+    elements: Rows | slice
+    starts: Rows
+
+
+def split_into_blocks(bounds: Rows, rows: Rows, block_size: int) -> Iterator[RowBlock]:
+    """Divide `rows`, none of them empty, into blocks of about `block_size` vectors. `bounds` are the column's."""
+    firsts = bounds[rows]
+    lengths = bounds[rows + 1] - firsts
+    begins = np.cumsum(lengths) - lengths
+    shifts = firsts - begins
+    cuts = np.flatnonzero(np.diff(begins // max(1, block_size), prepend=-1)).tolist()
+    for start, stop in pairwise([*cuts, len(rows)]):
+        part, begin, end = slice(start, stop), begins[start], begins[stop - 1] + lengths[stop - 1]
+        elements: Rows | slice = slice(begin + shifts[start], end + shifts[start])
+        if (shifts[part] != shifts[start]).any():
+            elements = repeat_in_chunks(shifts[part], lengths[part]) + np.arange(begin, end)
+        yield RowBlock(part, elements, begins[part] - begin)
+
+
+def unpack_query(query: np.ndarray, dimension: int) -> Floats:
+    """Return the vectors (count, dimension) of one padded query."""
+    floats = query[~np.isnan(query)]
+    check(len(floats) % dimension == 0, "the query length is not a multiple of the dimension")
+    return np.asarray(floats.reshape(-1, dimension))
 
 
 @dataclass(frozen=True)
@@ -116,14 +152,6 @@ class MultiVectors:
         return np.frombuffer(data, dtype, count * self._width, first).reshape(count, self._width)
 
     @cached_property
-    def _units(self) -> Floats:
-        return normalize(self.flat)
-
-    @cached_property
-    def _squares(self) -> Floats:
-        return squared_norms(self.flat)
-
-    @cached_property
     def elements(self) -> Vectors | BinaryVectors:
         """All rows' vectors as one flat column, for element-level search. `rows_of` maps an element back to its row."""
         if self._is_binary:
@@ -151,42 +179,47 @@ class MultiVectors:
         """
         return pack_vector_array_queries([self._filled[line].tobytes() for line in elements], self.vector_type)
 
+    def drop_empty(self, rows: Rows | None) -> Rows:
+        """Return those of `rows` (None: all) that have a vector."""
+        if rows is None:
+            return np.flatnonzero(np.diff(self.bounds))
+        return np.asarray(rows[self.bounds[rows + 1] > self.bounds[rows]])
+
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
-        floats = query[~np.isnan(query)]
-        check(len(floats) % self.dimension == 0, "the query length is not a multiple of the dimension")
-        prepared = floats.reshape(-1, self.dimension)
-        chosen = np.arange(len(self)) if rows is None else rows
-        chosen = chosen[self.bounds[chosen + 1] > self.bounds[chosen]]
+        prepared = unpack_query(query, self.dimension)
+        chosen = self.drop_empty(rows)
         if not len(chosen) or not len(prepared):
             return ScoredRows(chosen[:0], np.empty(0, np.float32))
-        starts = self.bounds[chosen]
-        lengths = self.bounds[chosen + 1] - self.bounds[chosen]
-        begins = np.cumsum(lengths) - lengths
-        members: Rows | slice = slice(None)  # Without a copy.
-        if rows is not None:
-            members = repeat_in_chunks(starts - begins, lengths) + np.arange(int(lengths.sum()))
-        pairs = self._pairs(prepared, metric, members)
-        best = (np.maximum if metric.larger_is_better else np.minimum).reduceat(pairs, begins, axis=0)
-        return ScoredRows(chosen, best.sum(axis=1, dtype=np.float64).astype(np.float32))
+        if INNER_METRICS.get(metric) is Metric.COSINE:
+            prepared = normalize(prepared)
+        choose_best = np.maximum if metric.larger_is_better else np.minimum
+        scores = np.empty(len(chosen), np.float32)
+        block_size = BLOCK_FLOATS // max(self._width, len(prepared))
+        for part, elements, starts in split_into_blocks(self.bounds, chosen, block_size):
+            block = self._filled[elements] if isinstance(elements, slice) else self._filled.take(elements, axis=0)
+            best = choose_best.reduceat(self._pairs(prepared, metric, block), starts, axis=1)
+            scores[part] = best.sum(axis=0, dtype=np.float64)
+        return ScoredRows(chosen, scores)
 
-    def _pairs(self, prepared: Floats, metric: Metric, members: Rows | slice) -> Floats:
-        """Return the score of every pair of a stored vector and a query vector, with shape (members, query vectors).
-
-        `members` selects the stored vectors, and `prepared` holds the vectors of one query.
-        """
+    def _pairs(self, prepared: Floats, metric: Metric, block: Stored) -> Floats:
+        """Return the score of each of one query's vectors with each stored vector in `block`, as (query, block)."""
         match metric:
             case Metric.MAX_SIM | Metric.MAX_SIM_COSINE:
-                return np.asarray(self._units[members] @ normalize(prepared).T)
+                vectors = as_float32(block)
+                squares = squared_norms(vectors)
+                if not SAFE_SQUARE_MIN < squares.min() <= squares.max() < SAFE_SQUARE_MAX:
+                    return np.asarray(prepared @ normalize(vectors).T)
+                return np.asarray(prepared @ vectors.T / np.sqrt(squares))
             case Metric.MAX_SIM_IP:
-                return np.asarray(as_float32(self._filled[members]) @ prepared.T)
+                return np.asarray(prepared @ as_float32(block).T)
             case Metric.MAX_SIM_L2:
-                products = as_float32(self._filled[members]) @ prepared.T
-                squares = self._squares[members][:, None] + squared_norms(prepared)[None, :]
-                return np.asarray(np.maximum(squares - 2 * products, 0))
+                vectors = as_float32(block)
+                squares = squared_norms(vectors) + squared_norms(prepared)[:, None]
+                return np.asarray(np.maximum(squares - 2 * (prepared @ vectors.T), 0))
             case Metric.MAX_SIM_HAMMING | Metric.MAX_SIM_JACCARD:
-                column = BinaryVectors(self._filled[members])
+                column = BinaryVectors(block)
                 inner = INNER_METRICS[metric]
-                return np.stack([column.scored(bits, inner, None).scores for bits in packed_bits(prepared)], axis=1)
+                return np.stack([column.scored(bits, inner, None).scores for bits in packed_bits(prepared)])
         raise InvariantError(f"{metric} does not compare vector arrays")
 
 

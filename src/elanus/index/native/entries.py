@@ -2,6 +2,7 @@
 
 from elanus.index.native.build import fill_terms, insert
 from elanus.index.native.search import scan, search
+from elanus.index.native.sign_codes import add_max_sim_estimates
 from elanus.index.native.two_bits import encode_two_bits
 
-__all__ = ["encode_two_bits", "fill_terms", "insert", "scan", "search"]
+__all__ = ["add_max_sim_estimates", "encode_two_bits", "fill_terms", "insert", "scan", "search"]

@@ -91,3 +91,9 @@ def fetch_add(address: int, amount: int) -> int:
 def swap_byte(address: int, value: int) -> int:
     """Replace a byte atomically, as a memory barrier, and return its previous value."""
     raise NotImplementedError
+
+
+@primitive
+def estimate_max_sim(table: int, factors: int, signs: int, width: int, terms: int, count: int) -> float:
+    """Sum the best estimate of each query vector over `count` > 0 codes of `width` bytes; see `index.sign_codes`."""
+    raise NotImplementedError

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from llvmlite import ir
 
 from elanus.base.native.targets import Target
-from elanus.index.native.structs import BFLOAT16, FLOAT16, FLOAT32, INT8, LINE_BYTES
+from elanus.index.native.structs import BFLOAT16, FLOAT16, FLOAT32, INT8, LINE_BYTES, QUERY_LANES, SIGN_GROUP_BYTES
 
 I8, I16, I32, I64 = (ir.IntType(bits) for bits in (8, 16, 32, 64))
 F16: Final = ir.HalfType()
@@ -137,6 +137,7 @@ def define(module: Any, target: Target) -> None:
     _copy_codes(module, target)
     _float_score(module, target)
     _insert_key(module)
+    _estimate_max_sim(module)
     _scalars(module)
 
 
@@ -406,6 +407,47 @@ def _insert_key(module: Any) -> None:
     code.cbranch(code.icmp_signed(">", code.extract_element(below, I32(count - 1)), key), loop, end)
     code.position_at_end(end)
     code.ret(code.add(first, code.zext(code.ctpop(code.bitcast(is_less, ir.IntType(count))), I64)))
+
+
+def _estimate_max_sim(module: Any) -> None:
+    code = _Function(module, "estimate_max_sim", F64, *[I64] * 6)
+    table, factors, signs, width, terms, count = code.args
+    small, wide, floats = (ir.VectorType(kind, QUERY_LANES) for kind in (I8, I16, F32))
+    steps, weights = (code.vector(factors, F32, I64(first), QUERY_LANES) for first in (0, QUERY_LANES))
+    before, vectors, groups, vector_end, end = code.block, *(code.append_basic_block() for _ in range(4))
+    code.branch(vectors)
+
+    code.position_at_end(vectors)
+    number, best = code.phi(I64), code.phi(floats)
+    code.branch(groups)
+
+    code.position_at_end(groups)
+    first, total = code.phi(I64), code.phi(wide)
+    lines = code.at(table, small, code.mul(first, I64(256 * QUERY_LANES)))
+    group = code.at(signs, I8, code.add(code.mul(number, width), first))
+    group_sum = small(None)
+    for byte in range(SIGN_GROUP_BYTES):
+        value = code.zext(code.load(code.gep(group, [I64(byte)])), I64)
+        group_sum = code.add(group_sum, code.load(code.gep(code.gep(lines, [value]), [I64(256 * byte)]), align=1))
+    added, next_first = code.add(total, code.sext(group_sum, wide)), code.add(first, I64(SIGN_GROUP_BYTES))
+    _join(first, (I64(0), vectors), (next_first, groups))
+    _join(total, (wide(None), vectors), (added, groups))
+    code.cbranch(code.icmp_signed("<", next_first, width), groups, vector_end)
+
+    code.position_at_end(vector_end)
+    pair = code.at(terms, F32, code.mul(number, I64(8)))
+    scale, offset = (code.splat(code.load(code.gep(pair, [I64(at)]), align=1), QUERY_LANES) for at in (0, 1))
+    estimates = code.fadd(code.fmul(code.sitofp(added, floats), code.fmul(steps, scale)), code.fmul(weights, offset))
+    better = code.select(code.fcmp_ordered(">", estimates, best), estimates, best)
+    next_number = code.add(number, I64(1))
+    _join(number, (I64(0), before), (next_number, vector_end))
+    _join(best, (_all(F32, QUERY_LANES, float("-inf")), before), (better, vector_end))
+    code.cbranch(code.icmp_signed("<", next_number, count), vectors, end)
+
+    code.position_at_end(end)
+    while (half := better.type.count // 2) > 0:
+        better = code.fadd(code.lanes(better, better, range(half)), code.lanes(better, better, range(half, 2 * half)))
+    code.ret(code.fpext(code.extract_element(better, I32(0)), F64))
 
 
 def _scalars(module: Any) -> None:

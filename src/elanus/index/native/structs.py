@@ -34,6 +34,10 @@ With r = the vector minus the mean of all vectors, the values are:
 """
 ROW_TERM_BYTES: Final = 12
 """The size of the three float32 that follow each row's two-bit codes, in bytes."""
+QUERY_LANES: Final = 32
+"""The number of a MAX_SIM query's vectors that one scan of 1-bit codes serves."""
+SIGN_GROUP_BYTES: Final = 16
+"""1-bit codes are padded to a multiple of this many bytes, whose products with a query are summed as int8."""
 
 
 class Graph(Struct):

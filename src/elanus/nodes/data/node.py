@@ -23,6 +23,7 @@ from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
+from elanus.index.autoindex import prefer_sign_codes
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import BaseIndex, Bytes, Effort, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
@@ -138,7 +139,8 @@ class DataNode:
         field = task.schema.field_by_id(task.definition.field_id)
         check(field is not None, f"no field {task.definition.field_id}")
         assert field is not None
-        resolved = resolve(task.definition.params, field)
+        codes = prefer_sign_codes(task.definition.params, field) if task.allows_sign_codes else None
+        resolved = codes or resolve(task.definition.params, field)
         if gets_compressed_postings(task.entry, task.definition):
             return await self._build_postings(task, field, resolved)
         needed_bytes = index_build_bytes(task.entry, field, resolved)

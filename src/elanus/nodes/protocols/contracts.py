@@ -762,6 +762,8 @@ class BuildTask(msgspec.Struct, frozen=True, kw_only=True):
     inputs: tuple[SegmentEntry, ...] = ()
     allows_column_graph: bool = False
     """Whether every node can read the files of `index.graphs.column_graph`."""
+    allows_sign_codes: bool = False
+    """Whether every node can read the files of `index.sign_codes`."""
 
 
 class CompactTask(msgspec.Struct, frozen=True, kw_only=True):

@@ -29,7 +29,7 @@ from elanus.meta.records import Collection
 from elanus.model.index import IndexDefinition
 from elanus.model.segment import FileRef, IndexFile, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.cluster.protocol_version import COLUMN_GRAPHS
+from elanus.nodes.cluster.protocol_version import COLUMN_GRAPHS, SIGN_CODES
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.protocols.contracts import BuildTask, Data
 from elanus.nodes.task_cost import PARALLEL_BUILD_CORES, is_short
@@ -162,6 +162,7 @@ class TaskSlots:
                     token=token,
                     inputs=inputs,
                     allows_column_graph=self._context.protocol.active >= COLUMN_GRAPHS,
+                    allows_sign_codes=self._context.protocol.active >= SIGN_CODES,
                 )
             )
 

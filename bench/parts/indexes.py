@@ -19,7 +19,7 @@ from threadpoolctl import threadpool_limits
 
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.indexes.entries import Entry, list_entries
-from bench.indexes.late_interaction import report_max_sim
+from bench.indexes.late_interaction import TOKENS, report_max_sim
 from bench.indexes.references import PAIRS, compare_with_references
 from bench.indexes.workload import RECALL_MIN, Built, Search, Workload, time_build
 from bench.support.environment import require
@@ -132,7 +132,8 @@ def draw(results: Sequence[Figures], path: Path, heading: str) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", type=int, help="all by default")
-    parser.add_argument("--indexes", default="", help="comma-separated choice; all by default")
+    parser.add_argument("--indexes", default="", help="comma-separated choice, or MAX_SIM alone; all by default")
+    parser.add_argument("--tokens", type=Path, default=TOKENS, help="MAX_SIM's token vectors; see late_interaction.py")
     parser.add_argument("--chart", type=Path, help="plot recall against queries per second into this PNG file")
     options = parser.parse_args()
     if options.chart:
@@ -141,6 +142,9 @@ def main() -> None:
     threadpool_limits(1, "blas")
     initialize_thread()
     path = FULL_DATA if FULL_DATA.exists() else SAMPLE
+    if options.indexes == "MAX_SIM":
+        report_max_sim(path, options.tokens)
+        return
     data = load(path, options.rows)
     floats, bits = Workload(data, is_binary=False), Workload(data, is_binary=True)
     entries = {entry.name: entry for entry in list_entries()}
@@ -154,7 +158,7 @@ def main() -> None:
     if "DISKANN" in names:
         report_defaults(floats)
     if not options.indexes:
-        report_max_sim(path)
+        report_max_sim(path, options.tokens)
     if options.chart:
         draw(results, options.chart, f"{len(data.vectors):,} rows of {floats.dimension} dimensions, one query per call")
 

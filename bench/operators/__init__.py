@@ -1,0 +1,1 @@
+"""Ordinary calls on a catalogue of products. `bench.parts.operators` is their command."""

@@ -117,8 +117,8 @@ class SignCodes(Declaration):
                 terms[block, 1] = -squares / 2 if metric is Metric.L2 else residuals @ centre
         if not -TERM_MAX < terms.min() <= terms.max() < TERM_MAX:
             return build_scan_only(resolved, len(vectors), dimension)
-        arrays = {"centre": centre, "rotation": rotation, "signs": signs, "terms": terms, "bounds": vectors.bounds}
-        arrays["strata"] = _assign_strata(terms[:, 0], vectors.bounds)
+        arrays: dict[str, np.ndarray] = {"centre": centre, "rotation": rotation, "signs": signs, "terms": terms}
+        arrays |= {"bounds": vectors.bounds, "strata": _assign_strata(terms[:, 0], vectors.bounds)}
         return write_arrays(arrays, Trailer(self.name, resolved.metric, len(vectors), dimension))
 
     def load(self, data: memoryview) -> SignCodeIndex:
@@ -216,7 +216,8 @@ class SignCodeIndex(PlanningIndex):
     def scan_us(self, share: float) -> float:
         """Estimate the same for a `share` of the rows."""
         group_ns = GROUP_NS if KERNEL.entries else FALLBACK_FACTOR * GROUP_NS
-        return self._signs.shape[1] / SIGN_GROUP_BYTES * (TABLE_US + share * len(self._signs) * group_ns / 1000)
+        group_count: int = self._signs.shape[1] // SIGN_GROUP_BYTES
+        return group_count * (TABLE_US + share * len(self._signs) * group_ns / 1000)
 
     def estimate(self, query: Floats, rows: Rows) -> Floats:
         """Return a number for each of `rows`, none of them empty, that is larger for a row that seems better.

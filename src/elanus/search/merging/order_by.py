@@ -127,7 +127,7 @@ def _find_rank(keys: Sequence[Ranks], rank: int) -> Rows:
     for key in keys:
         values = key[among]
         value = np.partition(values, rank - 1)[rank - 1]
-        rank -= np.count_nonzero(values < value)
+        rank -= int(np.count_nonzero(values < value))
         among = among[values == value]
     return among[:1]
 

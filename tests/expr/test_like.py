@@ -8,9 +8,10 @@ from collections.abc import Iterator
 from unittest.mock import patch
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
-from elanus.expr.operators.like import LikePattern, compile_like
+from elanus.expr.operators.like import LikePattern, compile_like, compile_regex
 from elanus.model.columns import STRING
 from elanus.text.native import KERNEL
 from tests.text.test_text_kernel import running
@@ -70,6 +71,16 @@ def test_patterns_match_what_python_matches(seed: int) -> None:
 def test_a_literal_is_found_at_every_offset_and_never_across_rows() -> None:
     texts = [text for size in range(600) for text in ("x" * size + "needle", "x" * size + "nee", "dle", "")]
     assert compile_like("%needle%").matches(pa.array(texts, STRING)).tolist() == ["needle" in text for text in texts]
+
+
+@pytest.mark.usefixtures("_either")
+def test_plain_text_in_either_case_matches_what_re2_matches() -> None:
+    rng, letters = random.Random(0), [*"aAbBkK\u212asS\u017f\u00e9\u00c9@`.", "ab", "AB"]
+    values = pa.array(["".join(rng.choices(letters, k=rng.randrange(12))) + "z" * 20 for _ in range(300)], STRING)
+    for _ in range(80):
+        pattern = "(?i)" + "".join(rng.choices([*letters, r"\."], k=rng.randint(1, 3)))
+        assert compile_regex(pattern).matches(values).tolist() == pc.match_substring_regex(values, pattern).tolist()
+    assert compile_regex("(?i)Systems").literal == b"tem"
 
 
 def test_only_rows_with_the_longest_literal_are_matched() -> None:

@@ -40,6 +40,9 @@ _RE2_ROW_BYTES: Final = 48
 
 _PLAIN_TEXT: Final = re.compile(r"(?:[^\\.+*?()|\[\]{}^$]|\\[ -/:-@\[-`{-~])++")
 """A regular expression without operators; its punctuation may be escaped."""
+_CASE_BIT: Final = ord("a") ^ ord("A")
+_OTHER_CASES: Final = re.compile(r"[kKsS\x80-\U0010ffff]")
+"""The characters that may have a case outside ASCII, such as the Kelvin sign and the long s."""
 _WILDCARDS: Final = {ord("%"): ".*", ord("_"): "."}
 _LITERAL_START: Final = r"(?s)\A\x"
 """How the expression of a GENERAL pattern begins if the pattern does not begin with a wildcard."""
@@ -67,13 +70,12 @@ class LikePattern(msgspec.Struct, frozen=True):
     shape: LikeShape
     text: str = ""
     literal: bytes = b""
-    """The longest run of plain bytes in a GENERAL pattern. Every match contains it."""
+    """Bytes that every match of a GENERAL pattern contains, or that every match of a REGEX contains in either case."""
 
     def matches(self, values: pa.Array) -> Mask:
         """Return the mask of the large_string `values` that match."""
         literal = self.text.encode() if self.shape is LikeShape.INFIX else self.literal
-        is_anchored = self.shape is LikeShape.GENERAL and self.text.startswith(_LITERAL_START)
-        mask = _mark_substring(values, literal[:_KERNEL_NEEDLE_BYTES_MAX], is_anchored) if literal else None
+        mask = self._mark_substring(values, literal[:_KERNEL_NEEDLE_BYTES_MAX]) if literal else None
         if mask is None:
             return self._match_each(values)
         if self.shape is LikeShape.INFIX and len(literal) <= _KERNEL_NEEDLE_BYTES_MAX:
@@ -82,6 +84,24 @@ class LikePattern(msgspec.Struct, frozen=True):
         if len(rows) > _COPIED_SHARE_MAX * len(values):
             return self._match_each(values)
         mask[rows] = self._match_each(values.take(rows))
+        return mask
+
+    def _mark_substring(self, values: pa.Array, needle: bytes) -> Mask | None:
+        """Return the mask of the `values` that contain `needle`; None if the kernel is not ready or would not pay."""
+        if not isinstance(values, pa.LargeStringArray) or values.null_count or not len(values):
+            return None
+        _, offset_buffer, data = values.buffers()
+        offsets = np.frombuffer(offset_buffer, np.int64, len(values) + 1, 8 * values.offset)
+        size_bytes = offsets.item(-1) - offsets.item(0)
+        is_anchored = self.shape is LikeShape.GENERAL and self.text.startswith(_LITERAL_START)
+        if is_anchored and size_bytes > _ANCHORED_ROW_BYTES_MAX * len(values):
+            return None
+        if not size_bytes or not request_kernel(size_bytes):
+            return None
+        mask = np.zeros(len(values), np.bool_)
+        text, wanted = np.frombuffer(data, np.uint8), np.frombuffer(needle, np.uint8)
+        ignored_bits = _CASE_BIT if self.shape is LikeShape.REGEX else 0
+        KERNEL.entries["mark_substring"](text, offsets, len(values), wanted, len(wanted), ignored_bits, mask)
         return mask
 
     def _match_each(self, values: pa.Array) -> Mask:
@@ -101,23 +121,6 @@ class LikePattern(msgspec.Struct, frozen=True):
             case LikeShape.REGEX:
                 found = pc.match_substring_regex(values, self.text)
         return np.asarray(found.to_numpy(zero_copy_only=False), np.bool_)
-
-
-def _mark_substring(values: pa.Array, needle: bytes, is_anchored: bool) -> Mask | None:
-    """Return the mask of the `values` that contain `needle`, or None if the kernel is not ready or would not pay."""
-    if not isinstance(values, pa.LargeStringArray) or values.null_count or not len(values):
-        return None
-    _, offset_buffer, data = values.buffers()
-    offsets = np.frombuffer(offset_buffer, np.int64, len(values) + 1, 8 * values.offset)
-    size_bytes = offsets.item(-1) - offsets.item(0)
-    if is_anchored and size_bytes > _ANCHORED_ROW_BYTES_MAX * len(values):
-        return None
-    if not size_bytes or not request_kernel(size_bytes):
-        return None
-    mask = np.zeros(len(values), np.bool_)
-    text, wanted = np.frombuffer(data, np.uint8), np.frombuffer(needle, np.uint8)
-    KERNEL.entries["mark_substring"](text, offsets, len(values), wanted, len(wanted), mask)
-    return mask
 
 
 def _match_substring(values: pa.Array, text: str) -> pa.Array:
@@ -155,7 +158,15 @@ def compile_regex(pattern: str) -> LikePattern:
     except pa.ArrowInvalid as error:
         reason = str(error).partition(": ")[2] or str(error)
         raise FilterError(f"invalid regex pattern {pattern[:64]}: {reason[:128]}") from error
-    return LikePattern(LikeShape.REGEX, pattern)
+    return LikePattern(LikeShape.REGEX, pattern, _find_caseless_literal(pattern))
+
+
+def _find_caseless_literal(pattern: str) -> bytes:
+    """Return the longest part of `(?i)text` whose cases differ only in `_CASE_BIT`; nothing for another pattern."""
+    text = pattern.removeprefix("(?i)")
+    if text == pattern or not _PLAIN_TEXT.fullmatch(text):
+        return b""
+    return str(max(_OTHER_CASES.split(_ESCAPE.sub(r"\1", text)), key=len)).encode()
 
 
 def _check_positions(count: int, pattern: str) -> None:

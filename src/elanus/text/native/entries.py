@@ -15,7 +15,6 @@ from elanus.text.native.postings import best_documents as best_documents
 from elanus.text.native.postings import count_documents as count_documents
 from elanus.text.native.postings import unpack_lists as unpack_lists
 from elanus.text.native.structs import widen
-from elanus.text.native.substrings import are_equal
 from elanus.text.native.substrings import mark_substring as mark_substring
 
 TABLE_FULL: Final = -1
@@ -52,6 +51,14 @@ def _decode(address: int, size: int) -> int:
             return -1
         code = code << 6 | byte & 0x3F
     return int(code) if code < _CODE_POINTS else -1
+
+
+@inline
+def _are_equal(left: int, right: int, size: int) -> bool:
+    at = 0
+    while at < size and uint8s(left)[at] == uint8s(right)[at]:
+        at += 1
+    return at == size
 
 
 @entry
@@ -115,7 +122,7 @@ def split(
                 term = slots[probe & (slot_count - 1)] - 1
                 while term >= 0:
                     known = term_bounds[term]
-                    if term_bounds[term + 1] - known == size and are_equal(terms + known, text + start, size):
+                    if term_bounds[term + 1] - known == size and _are_equal(terms + known, text + start, size):
                         break
                     probe += 1
                     if probe - home > PROBES_MAX:

@@ -12,11 +12,12 @@ from typing import Any, Final
 import numpy as np
 
 from elanus.expr import Filter, effort
+from elanus.expr.column_source import Scope
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import OrderKey, ShardRead
 from elanus.model.segment import ValueRange
 from elanus.search.masks import COMPARISON_US, MaskContext, cached_mask, filter_row_us, matching_among
-from elanus.search.merging.order_by import ordered_rows
+from elanus.search.merging.order_by import ordered_rows, preselect_rows
 from elanus.search.plan.drivers import Steps
 from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.reader import Visibility
@@ -90,7 +91,8 @@ def scan_in_field_order(
 
     def scan(best: Rows, window: list[int]) -> tuple[Rows, Any]:
         rows = np.concatenate([np.arange(bounds[block], bounds[block + 1]) for block in sorted(window)])
-        rows = np.concatenate([best, matching_among(segment, rows, filter_, visibility, masking)])
+        rows = matching_among(segment, rows, filter_, visibility, masking)
+        rows = np.concatenate([best, rows[preselect_rows(Scope(segment, rows), read.order, read.limit)]])
         columns = [segment.column(key.field_id).take(rows) for key in read.order]
         first = ordered_rows(columns, read.order, rows, read.limit)
         return rows[first], last_value(columns[0].take(first[-1:]), leading) if len(first) == read.limit else None

@@ -16,14 +16,16 @@ import numpy.typing as npt
 
 from elanus.expr.column_source import Scope
 from elanus.expr.execution import json_shredding
-from elanus.expr.operators.arrays import compare_values
-from elanus.model.columns import Column, Mask, Rows
+from elanus.expr.operators.arrays import compare_values, take_values
+from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.reads import Hits, OrderKey
 from elanus.search.grouping.reduce import group_begins
 from elanus.search.merging.reduce import key_ranks, queries_of
 
 _PARTITION_FACTOR: Final = 8
 """The least ratio of all rows to requested rows at which candidates are preselected before sorting."""
+_GATHERED_SHARE_MAX: Final = 0.5
+"""Comparing a whole column with a cutoff costs less than gathering a larger share of its values first."""
 Ranks = npt.NDArray[Any]
 
 
@@ -59,15 +61,32 @@ def preselect_rows(scope: Scope, order: Sequence[OrderKey], limit: int) -> Rows:
     for number, key in enumerate(order):
         if not 0 < limit * _PARTITION_FACTOR < len(tied):
             break
-        tied_scope = scope.narrow(tied) if number else scope
-        # This stride leaves about as many rows as the sample has.
-        sample = np.arange(0, len(tied), math.isqrt(len(tied) // limit))
-        split = (_split_documents if key.path else _split_column)(tied_scope, key, sample, limit)
+        split = _split_rows(scope.narrow(tied) if number else scope, key, limit)
         selected.append(tied[np.flatnonzero(~(split.is_after | split.is_tied))])
         tied = tied[np.flatnonzero(split.is_tied)]
     else:
         tied = tied[:limit]
     return np.sort(np.concatenate([*selected, tied]), kind="stable")  # It merges the ascending parts.
+
+
+def _split_rows(scope: Scope, key: OrderKey, limit: int) -> _Split:
+    """Compare the scope's rows with a cutoff that at least `limit` of them do not follow."""
+    split_values, rows = _split_documents if key.path else _split_column, scope.rows
+    sample = np.arange(0, scope.count, math.isqrt(scope.count // limit))  # About as many rows precede its cutoff.
+    if rows is None or len(rows) < _GATHERED_SHARE_MAX * scope.source.row_count:
+        return split_values(scope, key, sample, limit)
+    whole = split_values(Scope(scope.source, None), key, rows[sample], limit)
+    return _Split(whole.is_after[rows], whole.is_tied[rows])
+
+
+def _compare_with_cutoff(values: Values, key: OrderKey, cutoff: Any) -> _Split:
+    """Compare values that have no nulls. NaN is neither after the cutoff nor tied."""
+    is_after = compare_values(values, _after_symbol(key), cutoff)
+    if isinstance(values, np.ndarray) or np.count_nonzero(is_after) < _GATHERED_SHARE_MAX * len(values):
+        return _Split(is_after, compare_values(values, "==", cutoff))
+    others, is_tied = np.flatnonzero(~is_after), np.zeros(len(values), np.bool_)
+    is_tied[others] = compare_values(take_values(values, others), "==", cutoff)
+    return _Split(is_after, is_tied)
 
 
 def _split_column(scope: Scope, key: OrderKey, sample: Rows, limit: int) -> _Split:
@@ -78,16 +97,14 @@ def _split_column(scope: Scope, key: OrderKey, sample: Rows, limit: int) -> _Spl
         assert column.valid is not None
         return _split_at_null(column.valid, key)
     (cutoff,) = last.values.tolist()
-    # NaN fails both comparisons, so it is kept.
-    is_after = compare_values(column.values, _after_symbol(key), cutoff)
-    return _place_nulls(_Split(is_after, compare_values(column.values, "==", cutoff)), column.valid, key)
+    return _place_nulls(_compare_with_cutoff(column.values, key, cutoff), column.valid, key)
 
 
 def _split_documents(scope: Scope, key: OrderKey, sample: Rows, limit: int) -> _Split:
     """Compare a JSON path with its value of rank `limit` among the rows at the offsets `sample`."""
     found = json_shredding.scalars(scope, key.field_id, key.path, texts=True)
     last = sample[_find_rank(_sortable_documents(found.take(sample), key), limit)].item()
-    kinds, kind, symbol = found.kinds, found.kinds[last], _after_symbol(key)
+    kinds, kind = found.kinds, found.kinds[last]
     valid = (kinds != json_shredding.MISSING) & (kinds <= json_shredding.STRING)
     if not valid[last]:
         return _split_at_null(valid, key)
@@ -98,9 +115,9 @@ def _split_documents(scope: Scope, key: OrderKey, sample: Rows, limit: int) -> _
         cutoff = values[last]
     # Kinds ascend as their values sort, except that integers and floats interleave.
     types = kinds - (kinds == json_shredding.FLOAT)
-    is_after = compare_values(values, symbol, cutoff) & (types == types[last])
-    is_after |= compare_values(types, symbol, types[last])
-    is_tied = compare_values(values, "==", cutoff) & (kinds == kind)
+    by_value = _compare_with_cutoff(values, key, cutoff)
+    is_after = (by_value.is_after & (types == types[last])) | compare_values(types, _after_symbol(key), types[last])
+    is_tied = by_value.is_tied & (kinds == kind)
     if kind == json_shredding.INTEGER:  # Several may round to one float.
         is_tied &= found.integers == found.integers[last]
     return _place_nulls(_Split(is_after, is_tied), valid, key)

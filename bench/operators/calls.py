@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
@@ -183,6 +184,7 @@ def _search_both(draw: Draw, condition: str, **options: Any) -> Call:
 
 
 def _search_facets(draw: Draw) -> Call:
+    logging.getLogger("pymilvus").setLevel(logging.ERROR)  # It warns of its own default limit.
     vectors = draw.vectors()
     facets = SearchAggregation(["brand"], size=10, metrics={"mean": {"avg": "price"}}, top_hits=TopHits(3))
     return Call(lambda client: client.search(NAME, vectors, anns_field="vector", search_aggregation=facets))

@@ -35,16 +35,22 @@ from bench.support.results import print_row, print_table
 
 WORDS: Final = ("serve", "--data", "store", "--metrics-port", "-1")
 SETTINGS: Final = ("monitoring.slow_query_s=-1", "monitoring.recall_sample_ratio=0")
+PAUSE_S: Final = 0.2
+IDLE_MS_MAX: Final = 10.0
+"""An idle server uses less CPU time in such a pause."""
 CALLS_MIN: Final = 3
 CALLS_MAX: Final = 25
 BUDGET_MS: Final = 600.0
 """A call is repeated until all sides together have spent this long on it."""
 
 
-def wait_for_compilers(server: Elanus) -> None:
-    """Wait until no kernel that a call has requested is being compiled."""
-    while psutil.Process(server.process.pid).children():
-        time.sleep(0.2)
+def wait_for_kernels(server: Elanus) -> None:
+    """Wait until no kernel that a call has requested is being compiled or loaded."""
+    while True:
+        before_ms = server.read_cpu_ms()
+        time.sleep(PAUSE_S)
+        if server.read_cpu_ms() - before_ms < IDLE_MS_MAX and not psutil.Process(server.process.pid).children():
+            return
 
 
 def time_server_ms(server: Elanus, call: Call) -> float:
@@ -74,8 +80,7 @@ def measure(name: str, draw_call: Callable[[], Call], servers: Sequence[Elanus],
     first = draw_call()
     for server in servers:
         first.run(server.client)
-        time.sleep(0.1)
-        wait_for_compilers(server)
+        wait_for_kernels(server)
     if first.sql and first.read and not are_equal(first.read(servers[-1].client), peer.execute(first.sql).fetchall()):
         raise SystemExit(f"{name}: the result differs from DuckDB's of `{first.sql}`")
     times_ms: list[list[float]] = []

@@ -211,15 +211,20 @@ class CachedFile(Generic[T]):
         """An upper bound on what a sparse copy needs besides its codes or rows."""
         return self._tail_bytes + BLOCK_BYTES * (len(self.opening_blocks) + 2)
 
-    def choose_kept_blocks(self) -> set[int]:
-        """Return the blocks that stay if the file is shrunk: its codes, or the more recently read half."""
+    def choose_kept_blocks(self, room_bytes: float) -> set[int]:
+        """Return the blocks that stay if the file is shrunk: its codes, or the more recently read half.
+
+        They are fewer if their copy would take more than `room_bytes`.
+        """
         sparse = self.sparse
+        bytes_max = max(0, int(room_bytes) - self._overhead_bytes)
         if self.is_read_by_row:
             is_partial = sparse is not None and not sparse.is_complete
-            count = self.spare_bytes // BLOCK_BYTES
+            count = min(self.spare_bytes, bytes_max) // BLOCK_BYTES
             return self.opening_blocks.union(sparse.list_recent(count) if sparse is not None and is_partial else ())
         end = self.size_bytes - self._tail_bytes
-        return self.opening_blocks.union(range(max(0, end - self.code_bytes) // BLOCK_BYTES, end // BLOCK_BYTES))
+        start = max(0, end - min(self.code_bytes, bytes_max))
+        return self.opening_blocks.union(range(start // BLOCK_BYTES, end // BLOCK_BYTES))
 
 
 class CachedSegmentFiles:
@@ -649,7 +654,12 @@ class FileCache:
         return sum(self._growth(file, blocks) for file, blocks in demand.items())
 
     def _can_overdraw(self, needed_bytes: int) -> bool:
-        return not needed_bytes or self.resident_bytes + needed_bytes <= self.bytes_max * (1 + OVERDRAFT_SHARE)
+        return not needed_bytes or needed_bytes <= self._room_bytes
+
+    @property
+    def _room_bytes(self) -> float:
+        """The free space, with the overdraft."""
+        return self.bytes_max * (1 + OVERDRAFT_SHARE) - self.resident_bytes
 
     def _charge(self, file: CachedFile[Any], added_bytes: int) -> None:
         if file not in self._near:
@@ -765,21 +775,26 @@ class FileCache:
     async def _shrink_or_evict(self, file: CachedFile[Any]) -> None:
         leave_profile()
         old_value = file.value
+        kept_blocks = file.choose_kept_blocks(self._room_bytes)
+        copied_bytes = BLOCK_BYTES * len(kept_blocks)  # Both copies exist until the end.
+        self.resident_bytes += copied_bytes
+        self._shrinking[file] += copied_bytes
         try:
             # A read that needs the file reports what is wrong with it.
             with suppress(ElanusError), isolate_errors(self._runtime.tasks, f"shrinking {file.ref.key}"):
-                await self._shrink(file)
+                await self._shrink(file, kept_blocks)
         finally:
+            self.resident_bytes -= copied_bytes
             del self._shrinking[file]
             if file.value is old_value:
                 self._remove(file)
             self._changed.set()
 
-    async def _shrink(self, file: CachedFile[Any]) -> None:
-        """Give new reads a copy with the file's most useful blocks if possible, and retire the old one."""
+    async def _shrink(self, file: CachedFile[Any], kept_blocks: set[int]) -> None:
+        """Give new reads a copy with only `kept_blocks` if possible, and retire the old one."""
         assert self._block_cache is not None and file.open_lazily is not None
         old_value = file.value
-        sparse = None if old_value is None else await self._block_cache.shrink(file.ref, file.choose_kept_blocks())
+        sparse = None if old_value is None else await self._block_cache.shrink(file.ref, kept_blocks)
         if sparse is None:
             return
         value = await retry_after_misses(partial(file.open_lazily, sparse.data, sparse))

@@ -11,14 +11,19 @@ import gc
 import os
 import sys
 from collections.abc import Iterable, Sequence
+from typing import Final, NoReturn
 
 import elanus
 from elanus.app.commands.command_table import COMMANDS, GROUPS, Command, Implementation, import_command_module
 from elanus.app.commands.name_hints import format_hint
 from elanus.app.exit_codes import ERROR_PREFIX, EXIT_FAILED, EXIT_WRONG_SETTINGS, exit_code, leave
-from elanus.base.addresses import bypass_proxy_for_loopback
+from elanus.base.addresses import bypass_proxy_for_loopback, hide_logins, split_login
 from elanus.base.errors import ElanusError
 from elanus.base.platform import SYSTEM
+
+_SERVER_SCHEMES: Final = ("http://", "https://", "tcp://")
+_SERVER_ARGUMENTS: Final = ("to", "place", "server", "store")
+"""The names under which the commands that have `--token` hold their server."""
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -37,7 +42,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = EXIT_FAILED
     except ElanusError as error:
-        sys.stderr.write(f"{ERROR_PREFIX}{error.message}\n")
+        sys.stderr.write(f"{ERROR_PREFIX}{hide_logins(error.message)}\n")
         code = exit_code(error)
     except KeyboardInterrupt:
         code = EXIT_FAILED
@@ -67,7 +72,25 @@ def _parse(words: Sequence[str]) -> argparse.Namespace:
     args, unknown = top.parse_known_args(words)
     if unknown:
         parsers[name].error(f"unrecognized arguments: {' '.join(unknown)}")
+    _separate_logins(args)
     return args
+
+
+def _separate_logins(args: argparse.Namespace) -> None:
+    """Move the credentials of each server's address to its token, so that no message can show them."""
+    options = vars(args)
+
+    def separate(address: str, token_name: str) -> str:
+        if not address.lower().startswith(_SERVER_SCHEMES):
+            return address
+        address, login = split_login(address)
+        options[token_name] = options[token_name] or login.removesuffix(":")  # The option wins, as in pymilvus.
+        return address
+
+    if "token" in options:
+        options |= {name: separate(options[name], "token") for name in _SERVER_ARGUMENTS if options.get(name)}
+    if "from_token" in options:
+        args.files = [separate(path, "from_token") for path in args.files]
 
 
 def parser() -> argparse.ArgumentParser:
@@ -77,7 +100,7 @@ def parser() -> argparse.ArgumentParser:
 
 def _build_parsers(commands: Iterable[Command]) -> tuple[argparse.ArgumentParser, dict[str, argparse.ArgumentParser]]:
     """Return a parser that knows at least these commands, and their own parsers by name."""
-    top = argparse.ArgumentParser(
+    top = _Parser(
         prog="elanus",
         usage="%(prog)s COMMAND ...",
         description=_format_overview(),
@@ -94,7 +117,12 @@ def _build_parsers(commands: Iterable[Command]) -> tuple[argparse.ArgumentParser
     return top, dict(subparsers.choices)
 
 
-class _CommandParser(argparse.ArgumentParser):
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        super().error(hide_logins(message))
+
+
+class _CommandParser(_Parser):
     def format_help(self) -> str:
         """Append the example. As an epilog it would be wrapped, and could not be copied."""
         return f"{super().format_help()}\nexample:\n  {COMMANDS[self.prog.split()[-1]].example}\n"

@@ -11,6 +11,8 @@ from urllib.parse import urlsplit
 _HOST: Final = re.compile(r"[a-z0-9_]([a-z0-9_.-]*[a-z0-9_])?|[0-9a-f:.]*:[0-9a-f:.]*")
 """A host name, an IPv4 address or an IPv6 address."""
 _TARGET: Final = re.compile(r"[\x21\x24-\x7e]*")
+_LOGIN: Final = r"://([^/{0}]*|[^/:@\[{0}]*:(?!\d*[/,])[^\n{0}]*)@"
+"""The credentials in a URL, without the further characters {0}. A password may have an unescaped slash."""
 _PORTS: Final = {"http": 80, "https": 443}
 
 
@@ -25,6 +27,17 @@ class Address(NamedTuple):
         return self.origin + self.target
 
 
+def split_login(url: str) -> tuple[str, str]:
+    """Return a URL without its credentials, and those as they were written. Any other text is returned as it is."""
+    match = re.match(r"([A-Za-z][\w+.-]*)" + _LOGIN.format(""), url)
+    return (url, "") if match is None else (f"{match[1]}://{url[match.end() :]}", match[2])
+
+
+def hide_logins(text: str) -> str:
+    """Return a text without the credentials of its URLs, for messages that repeat what could not be parsed."""
+    return re.sub(_LOGIN.format(r"\s"), "://", text)
+
+
 def parse_address(text: str) -> Address:
     """Parse an http or https URL. Raises ValueError if it is malformed or contains credentials."""
     parts = urlsplit(text)
@@ -32,7 +45,8 @@ def parse_address(text: str) -> Address:
     port = "" if parts.port in (None, _PORTS.get(parts.scheme)) else f":{parts.port}"
     target = parts.path + (f"?{parts.query}" if parts.query else "")
     if parts.scheme not in _PORTS or "@" in parts.netloc or not _HOST.fullmatch(host) or not _TARGET.fullmatch(target):
-        raise ValueError(f"{text!r} is not a valid http or https address")
+        advice = ": it must not contain credentials" if "@" in parts.netloc else ""
+        raise ValueError(f"{split_login(text)[0]!r} is not a valid http or https address{advice}")
     return Address(f"{parts.scheme}://{f'[{host}]' if ':' in host else host}{port}", target)
 
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from elanus.app.config.settings import ClusterSettings
 from elanus.app.config.store_urls import open_meta
 from elanus.app.distributed.process import link_of
+from elanus.base.addresses import split_login
 from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
@@ -38,7 +39,7 @@ async def connect_to_cluster(settings: ClusterSettings) -> AsyncIterator[Cluster
         try:
             cluster = await fetch(meta, Cluster, CLUSTER)
             if cluster is None:
-                raise CorruptedError(f"no cluster has ever been started on {settings.meta}")
+                raise CorruptedError(f"no cluster has ever been started on {split_login(settings.meta)[0]}")
             link = link_of(settings, cluster.record.cluster_id)
             transport = StreamTransport(link, runtime, report=lambda error: None, observe=lambda *call: None)
             yield ClusterConnection(runtime, meta, transport, cluster.record.cluster_id)

@@ -18,7 +18,9 @@ from urllib.parse import SplitResult, unquote, urlsplit
 from msgspec.structs import replace
 
 from elanus.app.config import aws
+from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import SettingsError
+from elanus.base.addresses import split_login
 from elanus.base.errors import Action, ElanusError, StorageError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
@@ -100,6 +102,8 @@ def same_log(one: str, other: str) -> bool:
 async def remote_location(runtime: Runtime, url: str, environment: Mapping[str, str]) -> Location:
     """Resolve a remote object store's URL to its bucket and options. Raises StoreUrlError or SettingsError."""
     parts = split_url(url)
+    if parts.scheme not in ("s3", *_ENDPOINTS):
+        raise StoreUrlError(f"{split_login(url)[0]}: an object store is s3://, az://, gs:// or file://")
     if not parts.netloc or " " in parts.netloc:
         raise StoreUrlError(f"{parts.geturl()}: {parts.scheme}://BUCKET/PREFIX")
     location = Location(scheme=parts.scheme, bucket=parts.netloc, prefix=parts.path.strip("/"))
@@ -149,11 +153,15 @@ async def _text(runtime: Runtime, path: str) -> str:
 
 
 def split_url(url: str) -> SplitResult:
-    """Split a URL. Raises StoreUrlError if it is malformed."""
+    """Split a URL. Raises StoreUrlError if it is malformed, or is that of a bucket and has a password."""
+    address, login = split_login(url)
+    if ":" in login and is_bucket_url(url):
+        raise StoreUrlError(f"{address}: a bucket's URL takes no credentials; set them in the environment")
     try:
         return urlsplit(url)
     except ValueError as error:
-        raise StoreUrlError(f"{url}: {error}") from None
+        reason = "it is malformed; percent-encode its credentials" if login else error
+        raise StoreUrlError(f"{address}: {reason}") from None
 
 
 def path_of(parts: SplitResult) -> str:

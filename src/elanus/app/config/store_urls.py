@@ -22,6 +22,7 @@ from elanus.app.config.object_store_urls import StoreUrlError, path_of, split_ur
 from elanus.app.config.object_store_urls import open_objects as open_objects  # re-exported
 from elanus.app.config.object_store_urls import remote_location as remote_location
 from elanus.app.config.object_store_urls import same_log as same_log
+from elanus.base.addresses import split_login
 from elanus.base.errors import StorageError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
@@ -117,6 +118,8 @@ async def etcd_options(runtime: Runtime, url: str, environment: Mapping[str, str
     """Resolve an etcd URL to its connection options. Raises StoreUrlError."""
     parts = split_url(url)
     credentials, _, hosts = parts.netloc.rpartition("@")
+    if split_login(url)[1] != credentials:
+        raise StoreUrlError(f"{split_login(url)[0]}: percent-encode the characters /, ? and # of its password")
     credentials = unquote(credentials) or environment.get("ETCDCTL_USER", "")
     user, _, password = credentials.partition(":")
     endpoints = tuple(host if ":" in host else f"{host}:2379" for host in hosts.split(",") if host)

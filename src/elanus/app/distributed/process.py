@@ -38,6 +38,7 @@ from elanus.app.server.start_checks import (
     record_secured,
 )
 from elanus.app.server.telemetry import ProcessIdentity
+from elanus.base.addresses import split_login
 from elanus.base.errors import DiskFullError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.periodic import Loop, LoopSchedule
@@ -141,9 +142,9 @@ class Node:
         await wait("etcd and object store", partial(check_not_standalone, self._meta, objects))
         cluster_id = await wait(
             "etcd and object store",
-            partial(settle_cluster_id, host.runtime, self._meta, objects, meta_name=cluster.meta),
+            partial(settle_cluster_id, host.runtime, self._meta, objects, meta_name=split_login(cluster.meta)[0]),
         )
-        await wait("etcd", partial(settle_log, self._meta, cluster.wal))
+        await wait("etcd", partial(settle_log, self._meta, split_login(cluster.wal)[0]))
         return objects, cluster_id
 
     async def _join(self, objects: ObjectStore, cluster_id: str, protocol: ClusterProtocol) -> None:

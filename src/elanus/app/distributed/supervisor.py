@@ -24,6 +24,7 @@ from pathlib import Path
 
 from elanus.app.config.settings import SettingsError
 from elanus.app.exit_codes import ERROR_PREFIX, EXIT_WRONG_SETTINGS
+from elanus.base.addresses import split_login
 from elanus.base.errors import UnavailableError
 from elanus.base.platform.interpreter import module_command
 from elanus.base.process.parent_death import end_with_parent
@@ -195,7 +196,7 @@ async def supervise(plan: Plan, print_line: PrintLine) -> None:
         (plan.directory / "cache").mkdir(exist_ok=True)
         if plan.sockets is not None and not holds_sockets(plan.sockets):
             plan = replace(plan, sockets=None)
-        print_line(f"metadata on {plan.meta}, objects on {plan.store}\n")
+        print_line(f"metadata on {split_login(plan.meta)[0]}, objects on {plan.store}\n")
         running = children(plan, print_line)
         keeping = [asyncio.create_task(child.keep()) for child in running]
         stop_wait = asyncio.create_task(stop_requested.wait())

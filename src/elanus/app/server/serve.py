@@ -34,6 +34,7 @@ from elanus.app.exit_codes import (
     leave,
 )
 from elanus.app.server.health import STARTING, HealthServer, Probes, bind
+from elanus.base.addresses import hide_logins
 from elanus.base.addresses import is_loopback as is_loopback  # re-exported
 from elanus.base.errors import ElanusError, ReplacedError
 from elanus.base.jit import CompileListener
@@ -170,7 +171,7 @@ def run_and_exit(start: Start, settings: Settings, hooks: ServerHooks, stderr: T
 
 def exit_with_error(reason: str, code: int, stderr: TextIO | None = None) -> NoReturn:
     """Write the reason to `stderr` (default: standard error) and exit."""
-    (stderr or sys.stderr).write(f"{ERROR_PREFIX}{reason}\n")
+    (stderr or sys.stderr).write(f"{ERROR_PREFIX}{hide_logins(reason)}\n")
     leave(code)
 
 

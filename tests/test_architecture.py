@@ -143,7 +143,7 @@ LAZY_IMPORTS = {
     "exchange/documents/web_pages.py": {"html_to_markdown"},
     "exchange/documents/passages.py": {"semantic_text_splitter"},
     "exchange/lancedb_chroma.py": {"chromadb", "lancedb"},
-    "exchange/importing.py": {"pymilvus"},
+    "exchange/new_collection.py": {"pymilvus"},
     "exchange/client.py": {"pymilvus", "grpc"},
     "exchange/array_files.py": {"h5py"},
     "exchange/workbooks.py": {"python_calamine", "openpyxl"},

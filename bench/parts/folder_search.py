@@ -33,7 +33,7 @@ import numpy as np
 import elanus
 from bench.support.results import print_row, print_table
 from elanus.app.cli import main as run_command
-from elanus.app.commands.read_request import FUSED_CANDIDATES, RERANKED_CANDIDATES
+from elanus.client.text_plan import FUSED_CANDIDATES, RERANKED_CANDIDATES
 
 RANKS = 10
 SHORTFALL_MAX = 0.02

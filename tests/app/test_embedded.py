@@ -28,13 +28,12 @@ import pytest
 import elanus
 from elanus.app import embedded_link
 from elanus.app.cli import main
-from elanus.app.commands import tables
 from elanus.app.embedded_endpoint import join_helper, runtime_directory
 from elanus.app.server.data_directory import lock_directory
 from elanus.app.server.embedded_jobs import SILENT_CPU_S_MAX, STALL_S, ProgressWatch
 from elanus.base.errors import ElanusError, InUseError, StorageError
 from elanus.base.process.directory_lock import DirectoryLock
-from elanus.exchange import bulk_import, file_readers
+from elanus.exchange import bulk_import, file_readers, table_import
 from tests.support.directories import find_files
 from tests.support.servers import LocalServer
 from tests.support.waiting import WAIT_S_MAX, wait_until
@@ -391,7 +390,7 @@ def test_bulk_import_of_table_matches_plain_inserts(
     files = folder / "objects" / bulk_import.DIRECTORY
 
     def take_in(name: str, handed_over_rows_min: int) -> str:
-        monkeypatch.setattr(tables, "BULK_IMPORT_ROWS_MIN", handed_over_rows_min)
+        monkeypatch.setattr(table_import, "BULK_IMPORT_ROWS_MIN", handed_over_rows_min)
         main(["import", str(table), "--to", str(folder), "--into", name, "--yes"])
         main(["export", name, str(tmp_path / f"{name}.jsonl"), "--from", str(folder)])
         return (tmp_path / f"{name}.jsonl").read_text()

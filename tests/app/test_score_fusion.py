@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from elanus.app.commands.score_fusion import add_scores
+from elanus.client.score_fusion import add_scores
 
 
 def test_every_match_of_a_rare_word_counts() -> None:

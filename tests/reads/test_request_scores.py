@@ -20,7 +20,7 @@ from pymilvus import (
     WeightedRanker,
 )
 
-from elanus.app.commands.score_fusion import add_scores
+from elanus.client.score_fusion import add_scores
 from tests.reads.test_hybrid import reranker
 
 DEPLOYMENTS = ["standalone", pytest.param("cluster", marks=pytest.mark.extended)]

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from importlib.util import find_spec
 from typing import Any, Final, NamedTuple
 
+from elanus.exchange.notes import Advice, Note, Option
 from elanus.text.characters import marks
 
 STANDARD: Final = "standard"
@@ -94,9 +95,9 @@ def describe_choice(field: str, analyzer: str, texts: Sequence[str]) -> str:
     best = _best_analyzer(texts)
     note = f"full-text search on {field} uses the {analyzer} analyzer"
     if best == analyzer or best not in dict(_UNSPACED_SCRIPTS):
-        return f"{note}; --analyzer chooses another"
+        return Note(note, Advice("; ", Option("analyzer"), " chooses another"))
     extra = "" if best == "chinese" else f", which needs the extra `{best}` on the server"
-    return f"{note}; this text is better served by --analyzer {best}{extra}"
+    return Note(note, Advice("; this text is better served by ", Option("analyzer", best), extra))
 
 
 def is_english(texts: Sequence[str]) -> bool:

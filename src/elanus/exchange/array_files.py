@@ -18,6 +18,7 @@ import pyarrow as pa
 
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.json_tables import list_names
+from elanus.exchange.notes import Advice, Note, Option, warning
 
 _VECS: Final = {".fvecs": "<f4", ".ivecs": "<i4", ".bvecs": "u1"}
 _HDF5: Final = (".hdf5", ".h5")
@@ -70,13 +71,19 @@ def open_arrays(path: str, first_id: int = 0) -> ArrayTable:
     names = [name for name, shape in shapes.items() if len(shape) in (1, 2) and shape[0] == row_count]
     left_out = [*(name for name in shapes if name not in names), *arrays.others]
     is_numbered = len(names) == 1
-    notes = [f"left out, because they are not part of the table: {list_names(left_out)}"] if left_out else []
-    notes += [f"left out, because no field type holds them: {list_names(sorted(untyped))}"] if untyped else []
+    notes: list[str] = (
+        [warning(f"left out, because they are not part of the table: {list_names(left_out)}")] if left_out else []
+    )
+    notes += [warning(f"left out, because no field type holds them: {list_names(sorted(untyped))}")] if untyped else []
     notes += [f"{_ID} is the row's number, counted from 0"] if is_numbered and not first_id else []
     metric = _METRICS.get(arrays.distance.lower(), "")
     if arrays.distance and not metric:
         notes.append(
-            f"its distance {arrays.distance} is no metric of float vectors; --metric chooses one (default: COSINE)"
+            Note(
+                f"its distance {arrays.distance} is no metric of float vectors",
+                Advice("; ", Option("metric"), " chooses one"),
+                " (default: COSINE)",
+            )
         )
 
     def batches() -> Iterator[pa.RecordBatch]:

@@ -19,6 +19,7 @@ import numpy.typing as npt
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.exchange.legacy_encodings import guess_encoding
+from elanus.exchange.notes import Note, Option
 from elanus.exchange.table_detection import EMPTY_STRING, SAMPLE_ROWS, Block
 from elanus.rows.csv_escapes import BACKSLASH_ADVICE, has_backslash_escapes
 
@@ -96,8 +97,11 @@ def find_encoding(path: str, fallback: str = "") -> str:
     utf8_count = sum(map(_is_utf8, lines))
     if utf8_count and _UTF8_SHARE_MIN * len(lines) <= utf8_count:
         raise UnreadableError(
-            f"{path}, line {_first_foreign_line(path)}: this line is not UTF-8, but other lines are. "
-            "Save the whole file in one encoding, or name its --encoding"
+            Note(
+                f"{path}, line {_first_foreign_line(path)}: this line is not UTF-8, but other lines are. "
+                "Save the whole file in one encoding, or name its ",
+                Option("encoding"),
+            )
         )
     return guess_encoding(b"\n".join(lines)[:_SAMPLE_BYTES])
 
@@ -122,7 +126,9 @@ def find_dialect(path: str, encoding: str = "", separator: str = "") -> Dialect:
         with open_bytes(path) as raw, TextIOWrapper(raw, encoding, newline="") as file:
             text = file.read(_SAMPLE_BYTES)
     except (UnicodeError, LookupError) as error:
-        raise UnreadableError(f"{path} cannot be read as {encoding}: {error}. Specify its --encoding") from None
+        raise UnreadableError(
+            Note(f"{path} cannot be read as {encoding}: {error}. Specify its ", Option("encoding"))
+        ) from None
     if encoding == "utf-8-sig" and separator in ("", ",") and _EXPORTED_HEADER.match(text):
         return Dialect(encoding, ",", is_verbatim=True)
     csv.field_size_limit(VALUE_BYTES_MAX)
@@ -173,7 +179,9 @@ def blocks_of(path: str, dialect: Dialect) -> Iterator[Block]:
                 advice = f"Its quotes are escaped with a backslash: {BACKSLASH_ADVICE}"
             raise UnreadableError(f"{path}, line {_last_line(path, dialect)}: {error}. {advice}") from None
         except UnicodeError as error:
-            raise UnreadableError(f"{path}, from line {line} on: {error}. Specify its --encoding") from None
+            raise UnreadableError(
+                Note(f"{path}, from line {line} on: {error}. Specify its ", Option("encoding"))
+            ) from None
 
 
 @contextmanager

@@ -29,6 +29,7 @@ from elanus.exchange.dimension_columns import join_dimensions
 from elanus.exchange.export_origin import ExportOrigin, read_origin
 from elanus.exchange.json_tables import batch_of, rows_of_document
 from elanus.exchange.lancedb_chroma import stored_table
+from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.shards import Shard, find_shards, has_shards, partition_types, survey_shards
 from elanus.exchange.table_detection import Block, Layout, TableChunk, find_layout, split_chunks
 from elanus.exchange.typed_columns import normalize_batch
@@ -180,7 +181,7 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
     notes: list[str] = []
     name = path.lower().removesuffix(".gz")
     if choices.sheet and os.path.exists(path) and not name.endswith(_SHEETS):
-        raise UnreadableError(f"{path} has no sheets: --sheet is for {', '.join(_SHEETS)} files")
+        raise UnreadableError(Note(f"{path} has no sheets: ", Option("sheet"), f" is for {', '.join(_SHEETS)} files"))
     if (batches := stored_table(path)) is not None:
         return _typed_source(path, batches, notes)
     if not os.path.exists(path):
@@ -205,11 +206,10 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         sheet = read_sheet(path, notes, choices.sheet)
         return _text_source(path, lambda: iter((sheet,)), notes, has_commas=True)
     dialect = find_dialect(path, choices.encoding, choices.separator)
-    notes = (
-        []
-        if dialect.encoding.startswith("utf-")
-        else [f"read as {dialect.encoding}; if that is wrong, specify its --encoding"]
-    )
+    if not dialect.encoding.startswith("utf-"):
+        notes.append(
+            Note(f"read as {dialect.encoding}", Advice("; if that is wrong, specify its ", Option("encoding")))
+        )
     if dialect.has_backslashes and not dialect.has_quotes:
         notes.append(f"its quotes are kept as text, since some follow a backslash; {BACKSLASH_ADVICE}")
     return _text_source(

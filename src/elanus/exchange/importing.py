@@ -1,35 +1,26 @@
-"""Imports files: creates the collection from a proposal and fills it with `write`."""
+"""Checks the rows of files against a proposal, and fills a collection with them."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from importlib.metadata import version
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
-from elanus.exchange.analyzer_choice import ANALYZERS
 from elanus.exchange.bulk_import import bulk_import_batches
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.coercion import fit
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.proposal import (
-    EMBEDDED,
     FAULTS_SHOWN,
-    MODEL_DIMENSION,
-    FieldProposal,
     Proposal,
-    ProposalError,
 )
 from elanus.exchange.supplied_fields import Support, probe_options
 from elanus.exchange.table_detection import RowFault
 from elanus.exchange.writing import write_table
-from elanus.model.types import DataType
 from elanus.wire.proto.own_options import KEEP_KEYS
-
-_METRICS: Final = {DataType.SPARSE_FLOAT_VECTOR: "IP", DataType.BINARY_VECTOR: "HAMMING"}
 
 
 class BadRowsError(ElanusError):
@@ -39,75 +30,6 @@ class BadRowsError(ElanusError):
 def has_later_types() -> bool:
     """Return whether the installed pymilvus, which creates the collection, supports TEXT and null array elements."""
     return int(version("pymilvus").partition(".")[0]) >= 3
-
-
-def metric_for(vector_type: DataType) -> str:
-    """Return the default metric of an imported vector field."""
-    return _METRICS.get(vector_type, "COSINE")
-
-
-def text_search_parameters(proposal: Proposal, name: str) -> dict[str, Any]:
-    """Return the parameters that give the field full-text search and `text_match`, if it is to have them."""
-    if name not in proposal.analyzers:
-        return {}
-    return {"enable_analyzer": True, "enable_match": True, "analyzer_params": ANALYZERS[proposal.analyzers[name]]}
-
-
-def make_collection(client: Any, proposal: Proposal) -> None:
-    """Create, index and load the proposed collection."""
-    import pymilvus
-
-    try:
-        _create_collection(client, proposal, MODEL_DIMENSION)
-    except pymilvus.MilvusException as error:
-        # Only the server can run the model, and it names the dimension when it refuses another.
-        mismatch = re.search(r"the embedding obtained from the model is \[(\d+)\]", error.message)
-        if mismatch is None:
-            raise
-        _create_collection(client, proposal, int(mismatch[1]))
-
-
-def _create_collection(client: Any, proposal: Proposal, model_dimension: int) -> None:
-    import pymilvus
-
-    kinds = pymilvus.DataType
-    schema = client.create_schema(enable_dynamic_field=any(field.undeclared for field in proposal.fields.values()))
-    indexes = client.prepare_index_params()
-    for name, field in proposal.fields.items():
-        if field.undeclared:
-            continue
-        if field.data_type.name not in kinds.__members__:
-            raise ProposalError(f"the installed pymilvus has no type {field.data_type.name}; try a later version")
-        more = text_search_parameters(proposal, name)
-        schema.add_field(name, kinds[field.data_type.name], **_parameters(field), **more)
-        if field.data_type.is_vector:
-            indexes.add_index(name, index_type="AUTOINDEX", metric_type=field.metric or metric_for(field.data_type))
-    for name, terms in proposal.term_fields.items():
-        schema.add_field(terms, kinds.SPARSE_FLOAT_VECTOR)
-        kind, params = pymilvus.FunctionType.BM25, proposal.term_parameters(name)
-        schema.add_function(pymilvus.Function(f"count_{terms}", kind, [name], [terms], params=params))
-        indexes.add_index(terms, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
-    if proposal.embed:
-        schema.add_field(EMBEDDED, kinds.FLOAT_VECTOR, dim=model_dimension)
-        kind, params = pymilvus.FunctionType.TEXTEMBEDDING, proposal.model_parameters
-        schema.add_function(pymilvus.Function("embed", kind, [proposal.embed], [EMBEDDED], params=params))
-        indexes.add_index(EMBEDDED, index_type="AUTOINDEX", metric_type="COSINE")
-    client.create_collection(proposal.collection, schema=schema, index_params=indexes)
-
-
-def _parameters(field: FieldProposal) -> dict[str, Any]:
-    found: dict[str, Any] = {"is_primary": field.key, "auto_id": field.auto, "nullable": field.nullable}
-    if field.data_type is DataType.VARCHAR or field.element == DataType.VARCHAR.name:
-        found["max_length"] = field.max_length
-    if field.data_type is DataType.ARRAY:
-        found |= {"element_type": int(DataType[field.element]), "max_capacity": field.max_capacity}
-    if field.element_nullable:
-        found["element_nullable"] = True
-    if field.dim:
-        found["dim"] = field.dim
-    if field.description:
-        found["description"] = field.description
-    return found
 
 
 def fitted_batches(
@@ -128,6 +50,12 @@ class RowCheck(NamedTuple):
     row_count: int
     fault_count: int = 0
     faults: Sequence[str] = ()
+
+    def describe_faults(self) -> str:
+        """Return a heading, and a line for each of the first invalid rows."""
+        heading = f"{self.fault_count:,} of {self.row_count + self.fault_count:,} rows cannot be imported:"
+        more_count = self.fault_count - len(self.faults)
+        return "\n".join([heading, *self.faults, *([f"… and {more_count:,} more"] if more_count else [])])
 
 
 def check_rows(sources: Sequence[TableSource], proposal: Proposal, progress: Callable[[int], None]) -> RowCheck:

@@ -10,6 +10,7 @@ import msgspec
 import pyarrow as pa
 
 from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.notes import warning
 
 Row = dict[str, Any]
 _CHROMA_COLUMNS: Final = {"ids": "id", "documents": "document", "embeddings": "embedding", "uris": "uri"}
@@ -25,7 +26,7 @@ def rows_of_document(path: str, document: Row, note: Callable[[str], None]) -> l
     """
     rows, used = _find_rows(path, document)
     if left_out := [name for name, value in document.items() if name not in used and value not in (None, [], {})]:
-        note(f"left out, because they are not part of the table: {list_names(left_out)}")
+        note(warning(f"left out, because they are not part of the table: {list_names(left_out)}"))
     return rows
 
 

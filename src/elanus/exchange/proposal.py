@@ -23,6 +23,7 @@ from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer
 from elanus.exchange.client import NO_EXTRA_INPUTS
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.json_tables import list_names
+from elanus.exchange.notes import Advice, Note, NoteKind, Option, as_note, warning
 from elanus.exchange.table_detection import UNNAMED, RowFault
 from elanus.exchange.type_inference import KEY_NAME, ColumnSurvey, ColumnType, choose_spelling
 from elanus.exchange.value_parsing import DateOrder, ParseConventions
@@ -198,7 +199,8 @@ def fit_extra_words(proposal: Proposal, *, is_accepted: bool) -> tuple[Proposal,
     """
     if proposal.extra_embed and not is_accepted:
         raise ProposalError(f"several columns cannot be embedded together, since {NO_EXTRA_INPUTS}: embed one")
-    extra_words, notes = {}, []
+    extra_words: dict[str, tuple[str, ...]] = {}
+    notes: list[str] = []
     for main, names in proposal.extra_words.items():
         others = {name for name, field in proposal.fields.items() if field.holds_strings and name != main}
         reason = "it reads only other fields with text"
@@ -209,7 +211,7 @@ def fit_extra_words(proposal: Proposal, *, is_accepted: bool) -> tuple[Proposal,
         if kept := tuple(dict.fromkeys(name for name in names if name in others)):
             extra_words[main] = kept
         if left_out := [name for name in names if name not in others]:
-            notes.append(f"full-text search leaves out {list_names(left_out)}, since {reason}")
+            notes.append(warning(f"full-text search leaves out {list_names(left_out)}, since {reason}"))
     return msgspec.structs.replace(proposal, extra_words=extra_words), notes
 
 
@@ -315,7 +317,7 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
 
 
 def _describe_unsupported(reasons: Mapping[str, str]) -> list[str]:
-    return [f"{name} is left out, because {reason}" for name, reason in reasons.items()]
+    return [warning(f"{name} is left out, because {reason}") for name, reason in reasons.items()]
 
 
 def collection_name(paths: Sequence[str]) -> str:
@@ -390,7 +392,9 @@ def propose(
     for name in filter(None, (embedded, words, *more_words)):
         fields[name] = msgspec.structs.replace(fields[name], nullable=False)
     if texts.analyzer and not words:
-        raise ProposalError("--analyzer is for full-text search: name its column with --words")
+        raise ProposalError(
+            Note(Option("analyzer"), " is for full-text search: name its column with ", Option("words"))
+        )
     samples = {names[name]: column.sample for name, column in columns.items()}
     analyzers = {name: texts.analyzer or choose_analyzer(samples[name]) for name in (words, *more_words) if name}
     analyzer = analyzers.pop(words, STANDARD)
@@ -488,7 +492,9 @@ def require_columns(proposal: Proposal, found: SurveyResult, schema: CollectionS
             column.integer_times.check()
     for name, field in proposal.fields.items():
         if not field.auto and (reason := found.unsupported.get(field.source or name)):
-            raise ProposalError(f"{name} cannot be imported, because {reason}; remove it from --schema")
+            raise ProposalError(
+                Note(f"{name} cannot be imported, because {reason}", Advice("; remove it from ", Option("schema")))
+            )
     filled = {*_surveys(proposal, found), *(name for name in proposal.fields if name.rstrip("_") == PLACEHOLDER)}
     required = [name for name, field in proposal.fields.items() if not (field.nullable or field.auto)]
     if schema is not None:
@@ -497,8 +503,11 @@ def require_columns(proposal: Proposal, found: SurveyResult, schema: CollectionS
         if name := next((name for name in missing if name in found.unsupported), ""):
             raise ProposalError(f"{name} is required, and cannot be imported, because {found.unsupported[name]}")
         raise ProposalError(
-            f"{proposal.collection} requires {list_names(missing)}, but the columns are "
-            f"{list_names(list(found.columns))}. Add or rename a column, or name it with `from` in --schema"
+            Note(
+                f"{proposal.collection} requires {list_names(missing)}, but the columns are "
+                f"{list_names(list(found.columns))}. Add or rename a column",
+                Advice(", or name it with `from` in ", Option("schema")),
+            )
         )
 
 
@@ -523,7 +532,7 @@ def notes_on(
     for source in sources:
         for note in source.notes:
             paths.setdefault(note, []).append(source.path)
-    notes = [f"{list_names(files)}: {note}" for note, files in paths.items()]
+    notes: list[str] = [Note(f"{list_names(files)}: ", note, kind=as_note(note).kind) for note, files in paths.items()]
     if is_there:
         has_keys = any(field.key for field in proposal.fields.values())
         outcome = "the rows are added, with new keys"
@@ -540,17 +549,20 @@ def notes_on(
             f"a collection has at most {FIELD_COUNT_MAX} fields by default, so these columns go into the dynamic "
             f"field: {list_names(dynamic_columns)}"
         )
-    notes += [f"it has no field for {', '.join(left_out)}"] if left_out else []
+    notes += [warning(f"it has no field for {', '.join(left_out)}")] if left_out else []
     for name, field in proposal.fields.items():
         column = surveys.get(name)
         if column is None:
             if name.rstrip("_") == PLACEHOLDER:
                 note = f"{name} is a placeholder of zeros, because a collection must have a vector field"
                 if any(other.data_type.is_string for other in proposal.fields.values()):
-                    note += "; --words or --embed makes a new collection searchable"
+                    note = Note(
+                        note,
+                        Advice("; ", Option("words"), " or ", Option("embed"), " makes a new collection searchable"),
+                    )
                 notes.append(note)
             elif not field.auto:
-                notes.append(f"there is no column {field.source or name}, so {name} is null")
+                notes.append(warning(f"there is no column {field.source or name}, so {name} is null"))
             continue
         inferred = column.found(proposal.spelling)
         is_overruled = inferred.data_type is DataType.VARCHAR and not field.data_type.is_string
@@ -560,19 +572,23 @@ def notes_on(
         if is_filled and column.has_nulls:
             notes.append(f"{name} is not nullable, so its missing values become empty strings")
         if analyzer := proposal.analyzers.get(name):
-            notes.append(f"{describe_choice(name, analyzer, column.sample)}; --words chooses the columns")
+            advice = Advice("; ", Option("words"), " chooses the columns")
+            notes.append(Note(describe_choice(name, analyzer, column.sample), advice, kind=NoteKind.ANALYZER))
     for main, extras in proposal.extra_words.items():
-        notes.append(f"a search of {main} also reads {list_names(list(extras))}; --words {main} leaves those out")
+        advice = Advice("; ", Option("words", main), " leaves those out")
+        notes.append(Note(f"a search of {main} also reads {list_names(list(extras))}", advice))
     if proposal.more_words:
         joined = ",".join(reversed(proposal.analyzers))
-        notes.append(f"each of these columns is ranked by itself; for one ranking over all, pass --words {joined}")
+        advice = Advice("; for one ranking over all, pass ", Option("words", joined))
+        notes.append(Note("each of these columns is ranked by itself", advice))
     return notes
 
 
 def describe_generated(field: FieldSchema) -> str:
     """Return the note on a column whose field the collection fills itself."""
     if field.auto_id:
-        return f"the keys in {field.name} are not kept; --keep-keys keeps them, and replaces the rows that have them"
+        advice = Advice("; ", Option("keep_keys"), " keeps them, and replaces the rows that have them")
+        return warning(f"the keys in {field.name} are not kept", advice)
     return f"{field.name} is computed again by the collection's function"
 
 

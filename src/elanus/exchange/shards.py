@@ -15,6 +15,7 @@ import pyarrow as pa
 from elanus.exchange.array_files import npy_shape
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.json_tables import list_names
+from elanus.exchange.notes import warning
 from elanus.exchange.table_formats import describe_refusal, refuse_table_format
 from elanus.rows.hive_partitions import find_text_columns, parse_directories
 from elanus.rows.table_listing import (
@@ -57,7 +58,9 @@ def find_shards(directory: str, extensions: Sequence[str]) -> tuple[list[Shard],
     others = [*table.other_formats, *table.unreadable, *table.left_out.get(Omission.DOCUMENT, ())]
     skipped[f"not .{table.format} files"] = sorted(others)
     notes = [f"read as one table: {list_names(table.paths)}"]
-    notes += [f"left out, because they are {reason}: {list_names(names)}" for reason, names in skipped.items() if names]
+    for reason, names in skipped.items():
+        if names:
+            notes.append(warning(f"left out, because they are {reason}: {list_names(names)}"))
     files = list(map(Path, table.paths))
     siblings: dict[Path, list[Path]] = {}
     for file in files:

@@ -16,6 +16,7 @@ from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer, call_errors, describe_error
 from elanus.exchange.export_origin import matching_embeddings
 from elanus.exchange.file_readers import TableSource
+from elanus.exchange.notes import Advice, Note, Option, warning
 from elanus.exchange.proposal import SurveyResult, is_exported
 from elanus.exchange.stored_state import embedding_functions
 from elanus.exchange.type_inference import ColumnSurvey
@@ -28,7 +29,13 @@ from elanus.wire.proto.messages import messages
 from elanus.wire.proto.own_options import KEEP_KEYS, KEEP_OUTPUTS, ON
 
 KEYS_PER_QUERY_MAX: Final = 10_000
-_CHOICE: Final = "Pass --keep-keys to replace the rows that have the same keys, or --new-keys to add all rows"
+_CHOICE: Final = Advice(
+    ". Pass ",
+    Option("keep_keys"),
+    " to replace the rows that have the same keys, or ",
+    Option("new_keys"),
+    " to add all rows",
+)
 
 
 class Support(Enum):
@@ -151,19 +158,19 @@ class SupplyPlanner:
             if not int(self._client.get_collection_stats(name)["row_count"]):
                 return
             cause = f"{name} cannot be searched for them ({describe_error(error)})"
-            raise ElanusError(f"{doubt}, and {cause}. Nothing was written. {_CHOICE}") from error
+            raise ElanusError(Note(f"{doubt}, and {cause}. Nothing was written", _CHOICE)) from error
         if has_key:
-            raise ElanusError(f"{doubt}, and {name} has some of them already. Nothing was written. {_CHOICE}")
+            raise ElanusError(Note(f"{doubt}, and {name} has some of them already. Nothing was written", _CHOICE))
 
     def _describe_replaced_rows(self, key_arrays: Iterable[pa.Array]) -> str:
         """Return a note on the stored rows that have these keys. They may be unrelated rows of a copied store."""
-        advice = "--new-keys adds all rows with new keys instead"
+        advice = Advice("; ", Option("new_keys"), " adds all rows with new keys instead")
         try:
             count = sum(self._count_stored_rows(key_arrays)) if self._has_rows() else 0
         except call_errors() as error:
-            return f"the stored rows that are replaced cannot be counted ({describe_error(error)}); {advice}"
+            return Note(f"the stored rows that are replaced cannot be counted ({describe_error(error)})", advice)
         replaced = f"the import replaces {count:,} stored {'row' if count == 1 else 'rows'} with the same automatic key"
-        return f"{replaced}; {advice}"
+        return Note(replaced, advice)
 
     def _count_stored_rows(self, key_arrays: Iterable[pa.Array]) -> Iterator[int]:
         """Yield for each batch of the keys how many rows have one."""
@@ -208,7 +215,7 @@ class SupplyPlanner:
         refusal = f"the keys cannot be kept, because {support.value}"
         if is_required:
             raise ElanusError(f"{refusal}: have its property {ALLOW_INSERT_AUTO_ID_PROPERTY} set to true")
-        return SuppliedFields(notes=(refusal,))
+        return SuppliedFields(notes=(warning(refusal),))
 
     def _plan_embeddings(self, sources: Sequence[TableSource], options: Sequence[str], method: str) -> SuppliedFields:
         names = frozenset(find_matching_embeddings(self._schema, sources))

@@ -14,6 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from elanus.exchange.notes import warning
 from elanus.exchange.value_parsing import ABSENT, ParseConventions, convert, trim
 from elanus.model.types import DataType
 
@@ -83,7 +84,7 @@ def find_layout(block: Block) -> Layout:
     position = next(position for position, count in enumerate(counts) if count >= max(counts) - (max(counts) > 2))
     line, cells = table[position]
     width = max(number for number, cell in enumerate(cells, 1) if cell)
-    notes = [f"skipped above the table: {_shown(above)}" for _, above in table[:position]]
+    notes: list[str] = [warning(f"skipped above the table: {_shown(above)}") for _, above in table[:position]]
     if not _is_header(cells[:width]):
         widest = max(number for _, row in table for number, cell in enumerate(row, 1) if cell)
         notes.append("there is no header: the columns are numbered")
@@ -91,7 +92,7 @@ def find_layout(block: Block) -> Layout:
     following = table[position + 1 :]
     first_line = following[0][0] if following else line + 1
     if len(following) > 2 and _is_of_units(following[0][1], [row for _, row in following[1:]]):
-        notes.append(f"skipped below the header: {_shown(following[0][1])}")
+        notes.append(warning(f"skipped below the header: {_shown(following[0][1])}"))
         first_line = following[1][0]
     return Layout(_unique(cells[:width]), first_line, tuple(notes))
 
@@ -205,5 +206,5 @@ def _without_totals(chunk: TableChunk, note: Callable[[str], None]) -> TableChun
     first = next(cell for cell in last if cell)
     if not _TOTALS.fullmatch(first.rstrip(": ")) or all(last):
         return chunk
-    note(f"skipped below the table: {_shown(last)}")
+    note(warning(f"skipped below the table: {_shown(last)}"))
     return TableChunk({name: column[:-1] for name, column in chunk.columns.items()}, chunk.lines[:-1], chunk.faults)

@@ -19,6 +19,7 @@ import pyarrow.compute as pc
 
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.lossy_values import AmbiguousValue, LossyValues
+from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.value_parsing import ERROR_CELL, DateOrder, ParseConventions, convert, exact_doubles
 from elanus.exchange.vector_inference import VECTOR_NUMBERS_MIN as VECTOR_NUMBERS_MIN
 from elanus.exchange.vector_inference import VectorSurvey
@@ -358,8 +359,8 @@ def choose_spelling(columns: Iterable[ColumnSurvey], requested: Sequence[str], *
     votes = Counter(vote for column in seen for vote in column.votes())
     chosen: list[str] = []
     for choices, kind, option in (
-        (_DECIMALS, DataType.DOUBLE, "--decimal"),
-        (_ORDERS, DataType.TIMESTAMPTZ, "--dates"),
+        (_DECIMALS, DataType.DOUBLE, "decimal"),
+        (_ORDERS, DataType.TIMESTAMPTZ, "dates"),
     ):
         named = [one for one in choices if one in requested]
         doubts = [(column.name, doubt) for column in seen if (doubt := column.doubt(kind)) is not None]
@@ -367,8 +368,11 @@ def choose_spelling(columns: Iterable[ColumnSurvey], requested: Sequence[str], *
         if doubts and not is_clear:
             name, doubt = doubts[0]
             raise UnreadableError(
-                f"line {doubt.line}, column {name}: {doubt.value!r} can be read in two ways, and nothing "
-                f"else decides. Pass {option} {choices[0]} or {option} {choices[1]}"
+                Note(
+                    f"line {doubt.line}, column {name}: {doubt.value!r} can be read in two ways, and nothing else "
+                    "decides",
+                    Advice(". Pass ", Option(option, str(choices[0])), " or ", Option(option, str(choices[1]))),
+                )
             )
         chosen.append(named[0] if named else max(choices, key=lambda one: votes[one]))
     return ParseConventions(chosen[0], DateOrder(chosen[1]))

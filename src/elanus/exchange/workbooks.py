@@ -10,6 +10,7 @@ from typing import Any, Final
 import numpy as np
 
 from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.notes import Advice, Option, warning
 from elanus.exchange.table_detection import Block
 
 _WITH_FORMATS: Final = (".xlsx", ".xlsm")
@@ -41,7 +42,9 @@ def read_sheet(path: str, notes: list[str], sheet: str = "") -> Block:
     if chosen not in filled:
         raise UnreadableError(f"{path}: the sheet {chosen} is empty; the sheets with values are {others}")
     if others and not sheet:
-        notes.append(f"only the sheet {chosen} is read, not {others}; --sheet chooses another")
+        notes.append(
+            warning(f"only the sheet {chosen} is read, not {others}", Advice("; ", Option("sheet"), " chooses another"))
+        )
     rows = [[_cell(value) for value in row] for row in sheets[chosen]]
     notes += _apply_formats(path, chosen, rows)
     return Block(np.arange(1, len(rows) + 1), rows)

@@ -7,10 +7,11 @@ import json
 import sys
 from typing import Any
 
-from elanus.app.commands.read_request import Body, build_body, plan_text_search, route_of, take_words
+from elanus.app.commands.read_request import build_body, plan_text_search, route_of, take_words
 from elanus.app.commands.route_session import open_session
-from elanus.app.commands.score_fusion import post_text_search
 from elanus.base.errors import ElanusError
+from elanus.client.score_fusion import post_text_search
+from elanus.client.text_plan import Body
 
 
 def run_explain(args: argparse.Namespace) -> None:

@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 
 from elanus.app.commands.connection import Connection
-from elanus.app.commands.terminal import count_of
 from elanus.app.embedded_link import store_directory
+from elanus.base.counts import count_of
 from elanus.base.platform import SYSTEM
-from elanus.exchange.client import MilvusServer
 from elanus.exchange.documents.census import count_documents, count_tables
 from elanus.exchange.documents.extraction import EXTENSIONS
 from elanus.exchange.documents.listing import Listing, Skip, scan_documents
 from elanus.exchange.file_readers import is_table_directory
 from elanus.exchange.proposal import collection_name
+from elanus.exchange.target import ImportTarget
 from elanus.model.passages import has_passages
 from elanus.model.schema import CollectionSchema
 
@@ -46,6 +46,7 @@ class ImportJob:
         if not Connection(args.to).is_server:
             self.local_store = Path(SYSTEM.canonical_path(store_directory(args.to)))
         self._stack = ExitStack()
+        self._targets: dict[str, ImportTarget] = {}
 
     def __enter__(self) -> Self:
         return self
@@ -58,23 +59,24 @@ class ImportJob:
         """The client of `--to`."""
         return self._stack.enter_context(Connection.from_args(self.args, self.args.to).client(self.args.database))
 
-    @cached_property
+    def open_target(self, collection: str) -> ImportTarget:
+        """Return a collection of `--to`."""
+        if collection not in self._targets:
+            row_security = {"rls_principal": self.args.principal, "skip_rls": self.args.skip_rls}
+            self._targets[collection] = ImportTarget(lambda: self.client, collection, row_security, self.local_store)
+        return self._targets[collection]
+
+    @property
     def schema(self) -> CollectionSchema | None:
         """The collection's schema before the import, or None if it is new."""
-        return self._describe(self.collection)
+        return self.open_target(self.collection).schema
 
     @cached_property
     def table_collection(self) -> str | None:
         """The existing collection that a table at these paths goes into, unless it holds passages."""
         name: str = self.args.into or collection_name(self.args.files)
-        schema = self.schema if name == self.collection else self._describe(name)
+        schema = self.open_target(name).schema
         return None if schema is None or has_passages(schema) else name
-
-    def _describe(self, name: str) -> CollectionSchema | None:
-        is_new_store = self.local_store is not None and not self.local_store.exists()
-        if is_new_store or not self.client.has_collection(name):
-            return None
-        return MilvusServer(self.client).describe(name)[0]
 
     @cached_property
     def listings(self) -> dict[str, Listing]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import shlex
 
-from elanus.app.commands.read_request import list_text_sources
+from elanus.client.text_plan import list_text_sources
 from elanus.exchange.proposal import PLACEHOLDER
 from elanus.model.schema import CollectionSchema
 

@@ -6,20 +6,11 @@ import argparse
 import json
 import sys
 from pathlib import Path
-from typing import Any, Final, TypeAlias
 
 from elanus.app.config.local_paths import model_reference
 from elanus.base.errors import ElanusError
-from elanus.model.filter_joining import TemplatedFilter, join_filters
+from elanus.client.text_plan import DEFAULT_LIMIT, Body, move_into_searches, plan_search
 from elanus.model.schema import CollectionSchema
-from elanus.model.types import FunctionType
-
-Body: TypeAlias = dict[str, Any]
-
-DEFAULT_LIMIT: Final = 10
-FUSED_CANDIDATES: Final = 50
-RERANKED_CANDIDATES: Final = 20
-"""From each search. The model reads every one of them."""
 
 
 def take_words(args: argparse.Namespace) -> None:
@@ -52,7 +43,7 @@ def build_body(args: argparse.Namespace) -> Body:
     if "search" in body:
         if body.keys() & {"data", "ids", "annsField"}:
             raise ElanusError(f"{args.body} is a hybrid search, which names its own queries and fields")
-        _move_into_searches(body)
+        move_into_searches(body)
     return body
 
 
@@ -69,28 +60,6 @@ def _read_body(path: str) -> Body:
     return body
 
 
-def _move_into_searches(body: Body) -> None:
-    """Give each search of a hybrid search the members beside it, which Milvus and earlier servers would drop."""
-    text, templates = body.pop("filter", None), body.pop("exprParams", None)
-    shared = {"searchParams": body.pop("searchParams")} if "searchParams" in body else {}
-    searches = [search | shared for search in body["search"]]
-    if text:
-        searches = [_restrict(search, text, templates) for search in searches]
-    elif templates:  # With no filter beside them, they can only be meant for the searches that have none.
-        searches = [{"exprParams": templates} | search for search in searches]
-    body["search"] = searches
-
-
-def _restrict(search: Body, text: Any, templates: Any) -> Body:
-    """Return the search with this filter in addition to its own. Raises ElanusError if either is malformed."""
-    shared = TemplatedFilter(text, templates or {})
-    own = TemplatedFilter(search.get("filter") or "", search.get("exprParams") or {})
-    if not all(isinstance(part.text, str) and isinstance(part.templates, dict) for part in (shared, own)):
-        raise ElanusError("`filter` must be a string, and `exprParams` an object")
-    joined = join_filters(shared, own)
-    return search | {"filter": joined.text, "exprParams": joined.templates}
-
-
 def route_of(body: Body) -> str:
     """Return the last part of the request's path."""
     if "search" in body:
@@ -98,39 +67,6 @@ def route_of(body: Body) -> str:
     return "search" if body.keys() & {"data", "ids"} else "query"
 
 
-def list_text_sources(schema: CollectionSchema) -> dict[str, str]:
-    """Return the text field behind each vector field that can be searched for words."""
-    return {
-        function.output_field_names[0]: function.input_field_names[0]
-        for function in schema.functions
-        if function.function_type in (FunctionType.TEXT_EMBEDDING, FunctionType.BM25)
-    }
-
-
 def plan_text_search(body: Body, schema: CollectionSchema, reranker: str | None) -> Body:
-    """Complete the search for a text: in every field that takes text, unless it names one, and with a reranking model.
-
-    Raises ElanusError if no field takes text.
-    """
-    sources = list_text_sources(schema)
-    fields = [body["annsField"]] if body.get("annsField") else list(sources)
-    if not fields or (reranker and fields[0] not in sources):
-        raise ElanusError(
-            f"{schema.name} has no embedding or BM25 function for this search, so it cannot search for words: pass "
-            "--vector or --like, or import it with --embed or --words"
-        )
-    body = dict(body)
-    if reranker:
-        model = {"reranker": "model", "provider": "local", "model_name": model_reference(reranker)}
-        function = {"name": "rerank", "type": "Rerank", "inputFieldNames": [sources[fields[0]]]}
-        body["functionScore"] = {"functions": [function | {"params": model | {"queries": body["data"]}}]}
-    elif len(fields) == 1:
-        return body | {"annsField": fields[0]}
-    else:
-        body["rerank"] = {"strategy": "rrf"}
-    wanted = body.get("limit", DEFAULT_LIMIT) + body.get("offset", 0)
-    search = {"data": body.pop("data"), "limit": max(wanted, RERANKED_CANDIDATES if reranker else FUSED_CANDIDATES)}
-    body.pop("annsField", None)
-    body["search"] = [search | {"annsField": field} for field in fields]
-    _move_into_searches(body)
-    return body
+    """Like `plan_search`, with the reranker as the user has named it."""
+    return plan_search(body, schema, reranker and model_reference(reranker))

@@ -8,10 +8,9 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from elanus.base.errors import ElanusError
-from elanus.exchange.analyzer_choice import ANALYZERS
+from elanus.exchange import repetition
 from elanus.exchange.proposal import Proposal
-from elanus.functions.parameters import lowercase_keys
-from elanus.model.schema import ANALYZER_PARAMS, CollectionSchema, FunctionSchema
+from elanus.model.schema import CollectionSchema
 from elanus.model.types import FunctionType
 
 _DEFINING_OPTIONS: Final = ("embed", "words", "analyzer", "metric")
@@ -43,35 +42,20 @@ def _find_differences(
     key_name, key = proposal.key
     if key.auto or schema.primary.auto_id or key_name != schema.primary.name:
         yield "the file does not have the collection's keys, so its rows would be there twice"
-    generated = {name for function in schema.functions for name in function.output_field_names}
-    for field in schema.fields:
-        if field.name not in generated and field.name not in proposal.fields and not field.is_dynamic:
-            yield f"the file has no column for the field {field.name}, whose values would be lost"
-    counters = _list_functions(schema, FunctionType.BM25)
-    embeddings = _list_functions(schema, FunctionType.TEXT_EMBEDDING)
+    for name in repetition.find_missing_fields(schema, proposal):
+        yield f"the file has no column for the field {name}, whose values would be lost"
+    yield from (f"the collection has {other}" for other in _compare_options(client, args, proposal, schema))
+
+
+def _compare_options(
+    client: Any, args: argparse.Namespace, proposal: Proposal, schema: CollectionSchema
+) -> Iterator[str]:
     if args.embed or args.words:
-        embedded = [(*proposal.extra_embed, proposal.embed)] if proposal.embed else []
-        indexed = [(*proposal.extra_words.get(name, ()), name) for name in proposal.analyzers]
-        for option, functions, proposed in (("--embed", embeddings, embedded), ("--words", counters, indexed)):
-            existing = [function.source_names for function in functions]
-            if sorted(existing) != sorted(proposed):
-                spelled = " ".join(f"{option} {','.join(names)}" for names in existing)
-                yield f"the collection has {spelled}" if existing else f"the collection has no {option}"
-    for function in embeddings if args.embed else ():
-        model = lowercase_keys(function.params).get("model_name", "")
-        if model.lower() != proposal.model_parameters["model_name"].lower():
-            yield f"the collection has the model {model}"
+        yield from repetition.compare_embedded(schema, proposal)
+        yield from repetition.compare_indexed(schema, proposal)
+    for function in repetition.list_functions(schema, FunctionType.TEXT_EMBEDDING) if args.embed else ():
+        yield from repetition.compare_model(function, proposal.model_parameters)
     if args.analyzer:
-        texts = [field for field in schema.fields if any(field.name in bm25.input_field_names for bm25 in counters)]
-        analyzers = [json.loads(field.type_params.get(ANALYZER_PARAMS) or "{}") for field in texts]
-        if not analyzers or any(analyzer != ANALYZERS[args.analyzer] for analyzer in analyzers):
-            yield "the collection has another analyzer"
+        yield from repetition.compare_analyzer(schema, args.analyzer)
     if args.metric:
-        indexes = (client.describe_index(schema.name, name) for name in client.list_indexes(schema.name))
-        metrics = {index["field_name"]: index.get("metric_type") for index in indexes}
-        if any(field.metric and metrics.get(name) != field.metric for name, field in proposal.fields.items()):
-            yield "the collection has another metric"
-
-
-def _list_functions(schema: CollectionSchema, function_type: FunctionType) -> list[FunctionSchema]:
-    return [function for function in schema.functions if function.function_type == function_type]
+        yield from repetition.compare_metric(client, schema, proposal)

@@ -16,11 +16,13 @@ from typing import Any, Final
 
 from elanus.app.commands.explain_args import RERANKER
 from elanus.app.commands.name_hints import format_names
-from elanus.app.commands.read_request import Body, build_body, list_text_sources, plan_text_search, route_of, take_words
+from elanus.app.commands.read_request import build_body, plan_text_search, route_of, take_words
 from elanus.app.commands.route_session import RouteSession, open_session
-from elanus.app.commands.score_fusion import can_add_scores, name_scores, post_text_search, search_adding_scores
-from elanus.app.commands.terminal import count_of, escape_controls, print_note
+from elanus.app.commands.terminal import escape_controls, print_note
+from elanus.base.counts import count_of
 from elanus.base.errors import ElanusError
+from elanus.client.score_fusion import can_add_scores, name_scores, post_text_search, search_adding_scores
+from elanus.client.text_plan import Body, list_text_sources
 from elanus.model.passages import DIGEST, TEXT, has_passages
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType

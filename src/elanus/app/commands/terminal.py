@@ -24,11 +24,6 @@ def print_note(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 
-def count_of(count: int, noun: str) -> str:
-    """Return a count with its noun, such as `1 row` or `1,200 rows`."""
-    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
-
-
 @contextmanager
 def progress_bar(title: str, total: int | None = None, unit: str = "rows") -> Iterator[Callable[[int], None]]:
     """Show a progress bar with count, rate and remaining time, if standard error is a terminal."""
@@ -61,3 +56,12 @@ def confirm_import(question: str) -> bool:
         return True
     print_note("Nothing was written.")
     return False
+
+
+class TerminalReporter:
+    """The `Reporter` of `elanus import`."""
+
+    progress = staticmethod(progress_bar)
+
+    def note(self, text: str) -> None:
+        print_note(escape_controls(text))

@@ -18,6 +18,7 @@ from elanus.exchange.documents.converters import OFFICE_ADVICE, OFFICE_EXTENSION
 from elanus.exchange.documents.extraction import EXTENSIONS, is_binary
 from elanus.exchange.documents.gitignore import Gitignore, read_gitignore
 from elanus.exchange.json_tables import list_names
+from elanus.exchange.notes import Note, Option, warning
 
 _GENERATED_NAMES: Final = frozenset(
     {"node_modules", "bower_components", "site-packages", "__pycache__", "_build", "_site", "_sources"}
@@ -26,7 +27,7 @@ _GENERATED_SUFFIXES: Final = (".egg-info", ".dist-info")
 _GENERATED_MARKERS: Final = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
 """Entries by which a virtual environment or a cache is known under any name."""
 _GENERATED_FILE_SUFFIXES: Final = (".min.js", ".min.css", ".js.map", ".css.map", ".lock", "-lock.json", "-lock.yaml")
-INCLUDE_ADVICE: Final = "To read some as plain text, pass --include PATTERN."
+INCLUDE_ADVICE: Final = Note("To read some as plain text, pass ", Option("include", "PATTERN"), ".")
 
 
 class Skip(StrEnum):
@@ -63,7 +64,11 @@ class Listing:
         paths_by_reason: dict[Skip, list[str]] = {}
         for path, reason in sorted(self.skipped.items()):
             paths_by_reason.setdefault(reason, []).append(path)
-        return [f"Left out {list_names(paths)}: {reason}." for reason, paths in paths_by_reason.items()]
+        reasons: dict[Skip, str] = {Skip.EXCLUDED: Note("named by ", Option("exclude"))}
+        return [
+            warning(f"Left out {list_names(paths)}: ", reasons.get(reason, reason.value), ".")
+            for reason, paths in paths_by_reason.items()
+        ]
 
 
 class _IgnoreFile(NamedTuple):
@@ -86,10 +91,10 @@ def require_documents(location: str, listing: Listing) -> None:
         refusal = f"{location} has no documents ({', '.join(EXTENSIONS)}), so nothing was changed"
         sentences = listing.describe_skipped()
         if {Skip.IGNORED, Skip.GENERATED} & set(listing.skipped.values()):
-            sentences.append("To import them anyway, pass --exclude '!*'.")
+            sentences.append(Note("To import them anyway, pass ", Option("exclude", "!*"), "."))
         if listing.other_extensions:
-            sentences.append(f"It has files of other types. {INCLUDE_ADVICE}")
-        raise UnreadableError(f"{refusal}. {' '.join(sentences)}" if sentences else refusal)
+            sentences.append(Note("It has files of other types. ", INCLUDE_ADVICE))
+        raise UnreadableError(Note(f"{refusal}.", *(Note(" ", text) for text in sentences)) if sentences else refusal)
 
 
 def scan_documents(
@@ -104,7 +109,7 @@ def scan_documents(
     path = Path(location)
     if not path.exists():
         raise UnreadableError(f"{location}: there is no such file or directory")
-    exclusions, inclusions = _parse_patterns("--exclude", exclude), _parse_patterns("--include", include)
+    exclusions, inclusions = _parse_patterns("exclude", exclude), _parse_patterns("include", include)
     if path.is_dir():
         listing = Listing(path.resolve(), exclusions=exclusions, inclusions=inclusions)
         _walk(listing, store)
@@ -118,7 +123,7 @@ def _parse_patterns(option: str, patterns: Sequence[str]) -> GitIgnoreSpec:
     try:
         return GitIgnoreSpec.from_lines(pattern.removeprefix("./") for pattern in patterns)
     except (ValueError, re.error) as error:
-        raise UnreadableError(f"{option} takes patterns as in .gitignore: {error}") from None
+        raise UnreadableError(Note(Option(option), f" takes patterns as in .gitignore: {error}")) from None
 
 
 def is_generated(directory: Path) -> bool:

@@ -35,6 +35,7 @@ from elanus.exchange.documents.listing import Listing
 from elanus.exchange.documents.passages import Passage, split_section
 from elanus.exchange.documents.sections import Document
 from elanus.exchange.documents.token_budget import TokenBudget
+from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.proposal import FieldProposal
 from elanus.exchange.reading import read
 from elanus.exchange.stored_state import single_input_embeddings
@@ -76,7 +77,12 @@ def find_embedding(schema: CollectionSchema) -> FunctionSchema:
     for function in schema.functions if has_passages(schema) else ():
         if function.function_type == FunctionType.TEXT_EMBEDDING and TEXT in function.input_field_names:
             return function
-    raise ElanusError(f"{schema.name} exists, and does not hold passages of documents; name another with --into")
+    raise ElanusError(
+        Note(
+            f"{schema.name} exists, and does not hold passages of documents; name another",
+            Advice(" with ", Option("into")),
+        )
+    )
 
 
 class Spool:
@@ -155,6 +161,11 @@ class Changes:
     def added_count(self) -> int:
         """The number of rows that are written whole."""
         return self.new.count + self.copied.count + self.adopted.count + self.retitled.count
+
+    @property
+    def alter_passages(self) -> bool:
+        """Whether there is more to write than digests."""
+        return bool(self.added_count or self.moved.count or self.gone.count)
 
     def add_new(self, row: Mapping[str, Any]) -> None:
         """Record a passage whose text is not stored. Only the first with this text has to be embedded."""

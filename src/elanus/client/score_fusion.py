@@ -1,4 +1,4 @@
-"""Fuses the searches of `elanus search` by the sum of their min-max scores.
+"""Fuses the searches for a text by the sum of their min-max scores.
 
 The server does that. Milvus and Elanus 0.5 refuse to, so their searches are sent one by one and fused here.
 """
@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, TypeVar
 
-from elanus.app.commands.read_request import DEFAULT_LIMIT, Body
 from elanus.base.errors import ElanusError
+from elanus.client.text_plan import DEFAULT_LIMIT, Body
 
 _SCORE: Final = "distance"
 _SHARED_MEMBERS: Final = frozenset(

@@ -1,0 +1,361 @@
+"""Imports documents through a client, for `elanus import` and `elanus.import_documents`."""
+
+from __future__ import annotations
+
+import codecs
+import json
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain, groupby
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from elanus.base.counts import count_of
+from elanus.base.errors import ElanusError
+from elanus.exchange.analyzer_choice import STANDARD, choose_analyzer, describe_choice, is_english
+from elanus.exchange.client import call_errors, describe_error
+from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.documents.listing import INCLUDE_ADVICE, Listing, require_documents
+from elanus.exchange.documents.parser_process import DocumentParser
+from elanus.exchange.documents.sections import Document
+from elanus.exchange.documents.sync import (
+    DIGEST_FIELD,
+    FIELDS,
+    POSITION_FIELD,
+    Changes,
+    FormerFolders,
+    PassageStore,
+    find_changes,
+    find_embedding,
+    is_missing,
+    locate_files,
+    stored_name,
+)
+from elanus.exchange.documents.token_budget import TokenBudget, load_budget
+from elanus.exchange.json_tables import list_names
+from elanus.exchange.new_collection import create_proposed
+from elanus.exchange.notes import Advice, Note, Option, warning
+from elanus.exchange.proposal import MODEL, Proposal, convert_proposal
+from elanus.exchange.repetition import compare_analyzer, compare_model
+from elanus.exchange.reporter import Reporter
+from elanus.exchange.supplied_fields import Support
+from elanus.exchange.target import ImportTarget
+from elanus.functions.parameters import lowercase_keys
+from elanus.model.passages import DIGEST, POSITION, TEXT, has_passages
+from elanus.model.schema import CollectionSchema
+
+MULTILINGUAL_MODEL: Final = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
+_OTHER_FOLDERS_MAX: Final = 5
+"""How many other directories of a collection an import names."""
+
+
+class _UnavailableModelError(ElanusError):
+    """The multilingual model cannot be loaded here or on the server. Nothing was written."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class FolderOptions:
+    """What the user has chosen; the import chooses what is empty. `release` is Elanus's version."""
+
+    model: str = ""
+    analyzer: str = ""
+    encoding: str = ""
+    moved_from: str = ""
+    release: str = ""
+
+
+class PassageCounts(NamedTuple):
+    """The passages that an import has written and deleted."""
+
+    written: int
+    deleted: int
+
+
+def import_folders(
+    target: ImportTarget,
+    listings: Mapping[str, Listing],
+    options: FolderOptions,
+    reporter: Reporter,
+    approve: Callable[[Changes], bool],
+) -> PassageCounts | None:
+    """Make the collection's passages equal to the documents that are listed for each path, if `approve` agrees.
+
+    Return None if no passage has changed. Raises ElanusError before any write if no document is read.
+    """
+    try:
+        codecs.lookup(options.encoding or "utf-8")
+    except LookupError:
+        unknown = Note(Option("encoding", options.encoding), " is unknown; try a name such as cp1252 or shift_jis")
+        raise ElanusError(unknown) from None
+    with DocumentParser(options.encoding) as parser:
+        merged = _merge_listings(target, listings)
+        job = _Import(target, list(listings), merged, options, parser, reporter)
+        paths = [listing.root / path for listing in merged for path in listing.paths]
+        if target.schema is None and not options.model and not is_english(parser.sample_texts(paths)):
+            reporter.note(
+                warning(
+                    f"The text is not English, so {target.collection} gets the model {MULTILINGUAL_MODEL}, whose first "
+                    "use downloads 480 MB; ",
+                    Option("model"),
+                    " chooses another.",
+                )
+            )
+            try:
+                return job.run(MULTILINGUAL_MODEL, approve)
+            except _UnavailableModelError as error:
+                reporter.note(
+                    warning(
+                        f"That model is unavailable ({error.message}), so {MODEL} is used, which knows only English.",
+                        Advice(" Searches with ", Option("field", "words"), " may find more."),
+                    )
+                )
+        return job.run(options.model, approve)
+
+
+def _open_store(target: ImportTarget) -> PassageStore:
+    return PassageStore(target.client, target.collection, target.row_security)
+
+
+def _find_listings(target: ImportTarget, listings: Mapping[str, Listing]) -> list[Listing]:
+    """Return the paths' listings. A single file belongs to each stored directory that has it, or else to its own."""
+    for path, listing in listings.items():
+        require_documents(path, listing)
+    files = [path for path, listing in listings.items() if listing.is_single_file]
+    stored: dict[str, list[Listing]] = {}
+    if files and target.schema is not None and has_passages(target.schema):
+        stored = locate_files(files, _open_store(target))
+    return [listing for path, own in listings.items() for listing in stored.get(path, [own])]
+
+
+def _merge_listings(target: ImportTarget, listings: Mapping[str, Listing]) -> list[Listing]:
+    """Return one listing for each directory, so that a file is read only once even if the paths repeat it."""
+    by_root: dict[Path, Listing] = {}
+    for listing in _find_listings(target, listings):
+        first = by_root.setdefault(listing.root, listing)
+        if first.is_single_file and not listing.is_single_file:
+            by_root[listing.root] = listing
+        by_root[listing.root].paths = sorted({*first.paths, *listing.paths})
+    return list(by_root.values())
+
+
+class _Import:
+    """Reads the documents at the `paths` that the user has named, finds the changes and writes them."""
+
+    def __init__(
+        self,
+        target: ImportTarget,
+        paths: Sequence[str],
+        listings: Sequence[Listing],
+        options: FolderOptions,
+        parser: DocumentParser,
+        reporter: Reporter,
+    ) -> None:
+        self._target, self._paths, self._listings = target, paths, listings
+        self._options, self._parser, self._reporter = options, parser, reporter
+        self._note = reporter.note
+        self._folders = [stored_name(listing.root) for listing in listings]
+
+    def run(self, model: str, approve: Callable[[Changes], bool]) -> PassageCounts | None:
+        """Do as `import_folders`. `model` is a new collection's, or "" for `MODEL`."""
+        target = self._target
+        fields = FIELDS | {POSITION: POSITION_FIELD, DIGEST: DIGEST_FIELD}
+        analyzer = self._options.analyzer or STANDARD
+        proposal = Proposal(target.collection, fields, words=TEXT, embed=TEXT, analyzer=analyzer, model=model)
+        proposal = convert_proposal(msgspec.to_builtins(proposal))
+        budget = self._load_budget(proposal)
+        store = None if target.schema is None else _open_store(target)
+        with Changes() as changes:
+            self._read_all(store, changes, budget)
+            if store is None:
+                proposal = self._complete(proposal, changes.sample)
+            else:
+                self._note_stored_rows(store, changes)
+            if not approve(changes) or not (changes.alter_passages or changes.digests.count):
+                return None
+            self._write(store or self._create_store(proposal), changes)
+            return PassageCounts(changes.added_count, changes.gone.count) if changes.alter_passages else None
+
+    def _complete(self, proposal: Proposal, sample: Sequence[str]) -> Proposal:
+        """Return the proposal with the choices that depend on the texts."""
+        analyzer = self._options.analyzer or choose_analyzer(sample)
+        self._note(Note(f"{proposal.collection} is new: ", describe_choice(TEXT, analyzer, sample), "."))
+        return msgspec.structs.replace(proposal, analyzer=analyzer)
+
+    def _is_model_optional(self, proposal: Proposal) -> bool:
+        return bool(proposal.model) and not self._options.model
+
+    def _load_budget(self, proposal: Proposal) -> TokenBudget:
+        if self._target.schema is not None:
+            return load_budget(_existing_model(self._options, proposal, self._target.schema))
+        try:
+            return load_budget(proposal.model_parameters)
+        except ElanusError as error:
+            if self._is_model_optional(proposal):
+                raise _UnavailableModelError(str(error.__cause__ or error.message)) from error
+            raise
+
+    def _create_store(self, proposal: Proposal) -> PassageStore:
+        is_named = bool(self._options.analyzer)
+        try:
+            with self._reporter.progress("Loading the model"):
+                create_proposed(self._target.client, proposal, self._reporter, is_analyzer_named=is_named)
+        except call_errors() as error:
+            if self._is_model_optional(proposal) and proposal.model in describe_error(error):
+                raise _UnavailableModelError(describe_error(error)) from error
+            raise
+        return _open_store(self._target)
+
+    def _write(self, store: PassageStore, changes: Changes) -> None:
+        if not store.has_digests:
+            try:
+                store.add_digest_field()
+            except call_errors() as error:
+                self._note(f"Every import parses all files, since {DIGEST} cannot be added: {describe_error(error)}")
+        copy_count = changes.copied.count + changes.adopted.count
+        support = store.probe_copying() if copy_count else Support.GRANTED
+        if support is not Support.GRANTED:
+            self._note(f"Embedding {count_of(copy_count, 'more passage')}: no vector is copied, as {support.value}.")
+        with self._reporter.progress("Embedding", changes.added_count, "passages") as progress:
+            store.apply(changes, progress, copies_vectors=support is Support.GRANTED)
+
+    def _find_former_folders(self) -> FormerFolders:
+        """Raises ElanusError if `moved_from` names a directory that is being imported."""
+        moved_from = self._options.moved_from
+        if not moved_from:
+            # On a server, a directory that is missing here may be on a colleague's machine.
+            return FormerFolders(includes_missing=self._target.local_store is not None)
+        named = frozenset({stored_name(moved_from.rstrip("/\\")), stored_name(Path(moved_from).resolve())})
+        if not named.isdisjoint(self._folders):
+            raise ElanusError(
+                Note(Option("moved_from", moved_from), " is being imported; name the directory's former path")
+            )
+        return FormerFolders(named)
+
+    def _read_all(self, store: PassageStore | None, changes: Changes, budget: TokenBudget) -> None:
+        """Find the changes, and name what was skipped or guessed. Raises ElanusError if no document has text."""
+        listings = self._listings
+        former = self._find_former_folders()
+        guessed: dict[str, list[str]] = {}
+        file_count = 0
+
+        def on_file(path: str, outcome: Document | UnreadableError) -> None:
+            nonlocal file_count
+            file_count += 1
+            progress(file_count)
+            if isinstance(outcome, UnreadableError):
+                self._note(_describe_skipped(path, outcome.message))
+                return
+            if outcome.guessed_encoding:
+                guessed.setdefault(outcome.guessed_encoding, []).append(path)
+            if outcome.unread_pages:
+                pages = f"{count_of(len(outcome.unread_pages), 'page')} ({_describe_pages(outcome.unread_pages)})"
+                unread = f"{stored_name(path)} has {pages} without readable text"
+                self._note(warning(f"{unread}. A scan needs text recognition (OCR)."))
+
+        with self._reporter.progress("Reading", sum(len(listing.paths) for listing in listings), "files") as progress:
+            for listing in listings:
+                for directory, reason in listing.unreadable_directories.items():
+                    self._note(_describe_skipped(directory, reason))
+                find_changes(
+                    listing,
+                    store,
+                    changes,
+                    budget=budget,
+                    encoding=self._options.encoding,
+                    on_file=on_file,
+                    parse=self._parser.read,
+                    former=former,
+                    release=self._options.release,
+                )
+        for encoding, paths in guessed.items():
+            self._note(
+                Note(f"Read as {encoding}: {list_names(paths)}. If that is wrong, pass ", Option("encoding"), ".")
+            )
+        for listing in listings:
+            for sentence in listing.describe_skipped():
+                self._note(sentence)
+        if others := sum((listing.other_extensions for listing in listings), Counter[str]()):
+            kinds = list_names([extension for extension, _ in others.most_common()])
+            self._note(
+                warning(f"Left out {count_of(others.total(), 'file')} of other types: {kinds}. ", INCLUDE_ADVICE)
+            )
+        if not changes.passage_count:
+            raise ElanusError(
+                f"no document in {', '.join(self._paths)} has text that can be read, so nothing was changed"
+            )
+
+    def _note_stored_rows(self, store: PassageStore, changes: Changes) -> None:
+        name = self._target.collection
+        if not store.has_digests and (changes.new.count or changes.retitled.count):
+            self._note(
+                f"{name} is from Elanus 0.4 and keeps its model. Passages now begin with their document's title, and "
+                "PDF and HTML files are read better, so those whose text changes are embedded again, once."
+            )
+        if store.added_fields and changes.gone.count > changes.retitled.count:
+            passages = count_of(changes.gone.count - changes.retitled.count, "passage")
+            fields = list_names(store.added_fields)
+            self._note(warning(f"The values of {fields} are deleted with {passages} that changed or went."))
+        if changes.skipped_count:
+            passages = count_of(changes.skipped_count, "passage")
+            kept = f"{name} keeps {passages} of files that are left out"
+            self._note(Note(f"{kept}. To delete them, name them with ", Option("exclude"), "."))
+        others = sorted(changes.related_folders)[:_OTHER_FOLDERS_MAX]
+        while len(others) < _OTHER_FOLDERS_MAX and (other := store.find_other_folder([*self._folders, *others])):
+            others.append(other)
+        for other in sorted({*others, *changes.adopted_folders}):
+            self._note(self._describe_other_folder(other, changes))
+
+    def _describe_other_folder(self, folder: str, changes: Changes) -> str:
+        start = f"{self._target.collection} also has passages from {folder}"
+        if folder in changes.adopted_folders:
+            return f"{start}. It is gone and had the same paths and texts, so they are adopted."
+        is_named = folder in self._find_former_folders().named
+        if is_named and changes.adopted.count:
+            return f"{start}. Those with the same path and text are adopted, and any others stay."
+        note = f"{start}, which stay."
+        is_local = self._target.local_store is not None
+        if is_missing(folder) and is_local:
+            condition = f"folder == {json.dumps(folder, ensure_ascii=False)}"
+            note += f" It is gone; a client can delete them (filter: {condition})."
+        if is_missing(folder) and not is_named and (is_local or changes.copied.count):
+            return Note(note, " If it has become this directory, pass ", Option("moved_from", folder))
+        return note
+
+
+def _existing_model(options: FolderOptions, proposal: Proposal, schema: CollectionSchema) -> dict[str, str]:
+    """Return the parameters of the collection's embedding. Raises ElanusError if the options ask for another."""
+    function = find_embedding(schema)
+    models = compare_model(function, proposal.model_parameters) if options.model else ()
+    analyzers = compare_analyzer(schema, options.analyzer, TEXT) if options.analyzer else ()
+    for other in chain(models, analyzers):
+        refusal = f"{schema.name} exists already, with {other}; name a new collection"
+        raise ElanusError(Note(refusal, Advice(" with ", Option("into"))))
+    return lowercase_keys(function.params)
+
+
+def _describe_skipped(path: str, reason: str) -> Note:
+    return warning(f"Skipped {stored_name(path)}: {reason}. Any passages that it has in the collection stay.")
+
+
+def _describe_pages(pages: Sequence[int]) -> str:
+    """Return ascending pages as ranges, such as `2-6, 9`."""
+    ranges = []
+    for _, run in groupby(enumerate(pages), lambda pair: pair[1] - pair[0]):
+        first, *others = (page for _, page in run)
+        ranges.append(f"{first}-{others[-1]}" if others else str(first))
+    return list_names(ranges)
+
+
+def describe_changes(changes: Changes) -> str:
+    """Return the counts of the changes, in one line."""
+    counts = [f"{changes.new.count + changes.retitled.count:,} to embed"]
+    if changes.copied.count:
+        counts.append(f"{changes.copied.count:,} to copy")
+    if changes.adopted.count:
+        counts.append(f"{changes.adopted.count:,} to adopt")
+    counts += [f"{changes.moved.count:,} moved", f"{changes.unchanged_count:,} unchanged"]
+    total = f"{count_of(changes.passage_count, 'passage')} in {count_of(changes.document_count, 'document')}"
+    return f"{total}: {', '.join(counts)}; {changes.gone.count:,} to delete."

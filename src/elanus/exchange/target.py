@@ -1,0 +1,54 @@
+"""The collection that an import writes to."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from elanus.exchange.client import MilvusServer
+from elanus.model.schema import CollectionSchema
+
+
+class TargetFacts(NamedTuple):
+    """What a plan depends on. `schema` is None for a new collection."""
+
+    schema: CollectionSchema | None = None
+    accepts_extra_inputs: bool = True
+
+
+class ImportTarget:
+    """A collection, which may not exist yet, and the client for it.
+
+    `local_store` is the data directory, if the server is embedded. Connecting creates it, so `connect` is called only
+    when there is something to read or write. `row_security` has those arguments of `write`.
+    """
+
+    def __init__(
+        self, connect: Callable[[], Any], collection: str, row_security: Mapping[str, Any], local_store: Path | None
+    ) -> None:
+        self._connect = connect
+        self.collection = collection
+        self.row_security = row_security
+        self.local_store = local_store
+        self._is_new_store = local_store is not None and not local_store.exists()
+
+    @cached_property
+    def client(self) -> Any:
+        return self._connect()
+
+    @cached_property
+    def server(self) -> MilvusServer:
+        return MilvusServer(self.client)
+
+    @cached_property
+    def schema(self) -> CollectionSchema | None:
+        """The collection's schema before the import, or None if it is new."""
+        if self._is_new_store or not self.client.has_collection(self.collection):
+            return None
+        return self.server.describe(self.collection)[0]
+
+    def read_facts(self) -> TargetFacts:
+        """Ask the server, unless it does not exist yet."""
+        return TargetFacts() if self._is_new_store else TargetFacts(self.schema, self.server.accepts_extra_inputs())

@@ -19,7 +19,7 @@ from elanus.base.compat import AliasFinder, MemberAlias
 ALIASES = AliasFinder()
 LINES = (Path(__file__).parent / "released.txt").read_text(encoding="utf-8").splitlines()
 COMMANDS = [line.removeprefix("$ elanus ").split() for line in LINES if line.startswith("$")]
-ABBREVIATIONS = {"--i", "--in", "--sh"}
+ABBREVIATIONS = {"--i", "--in", "--sh", "--de", "--k", "--ke"}
 """Options of `elanus import` that its help leaves out."""
 SETTINGS = [line for line in LINES if " = " in line]
 ROUTES = [line for line in LINES if line.startswith("/")]

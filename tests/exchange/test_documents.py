@@ -21,9 +21,9 @@ from tools.tiny_pdf import write_pdf
 
 import elanus
 from elanus.app.commands.route_session import RouteSession
-from elanus.exchange import new_collection, proposal
+from elanus.exchange import model_choice, new_collection, proposal
 from elanus.exchange.client import MilvusServer
-from elanus.exchange.documents import folder_import, sync
+from elanus.exchange.documents import sync
 from elanus.exchange.documents.extraction import read_document
 from elanus.exchange.documents.parser_process import DocumentParser
 from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY
@@ -460,7 +460,7 @@ def test_other_language_gets_the_multilingual_model_if_it_is_available(
         shutil.copytree(model, multilingual)
     if fault == "on the server":
         next(multilingual.rglob("*.onnx")).write_bytes(b"damaged")
-    monkeypatch.setattr(folder_import, "MULTILINGUAL_MODEL", str(multilingual))
+    monkeypatch.setattr(model_choice, "MULTILINGUAL_MODEL", str(multilingual))
     monkeypatch.setattr(proposal, "MODEL", model)
     write_files({"de/a.md": "Der Fehler bedeutet, dass das Gerät ohne Wasser ist."})
     _, notes = run(capsys, "import", "de", "--to", server.uri, "--into", "notes", "--yes", "--no-wait")

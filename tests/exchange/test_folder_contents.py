@@ -10,7 +10,6 @@ import pytest
 from elanus.app.commands import documents, table_args
 from elanus.app.commands.import_kind import ImportJob, choose_kind
 from elanus.exchange.analyzer_choice import is_english
-from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents import listing
 from elanus.exchange.documents.listing import Skip, list_documents
 
@@ -41,24 +40,20 @@ def test_listing_leaves_out_hidden_files_and_the_store() -> None:
     assert list_documents("docs/sub/_index.md", None).paths == ["_index.md"]
 
 
-def test_listing_honours_gitignore_and_exclusions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listing, "has_office_extra", lambda: False)
+def test_listing_honours_gitignore_and_exclusions() -> None:
     create("a.md a.txt a.docx top.md out/a.md sub/top.md sub/a.txt sub/b.txt sub/c.md")
     create("sub/node_modules/a.md env/pyvenv.cfg env/a.md html/_sources/a.txt")
     Path(".gitignore").write_text("*.md")
     create(".gitignore", "*.txt\n!\n[z-a]\nbad\\\n/top.md\nout/\n")
     create("sub/.gitignore", "!b.txt\r\n/c.md\r\n")
     listed = list_documents("docs", None)
-    assert listed.paths == ["a.md", "sub/b.txt", "sub/top.md"]
+    assert listed.paths == ["a.docx", "a.md", "sub/b.txt", "sub/top.md"]
     assert listed.skipped == {
         **dict.fromkeys(["a.txt", "top.md", "out/", "sub/a.txt", "sub/c.md"], Skip.IGNORED),
         **dict.fromkeys(["sub/node_modules/", "env/", "html/_sources/"], Skip.GENERATED),
-        "a.docx": Skip.NEEDS_OFFICE,
     }
-    assert list_documents("docs", None, ["sub", "!out/"]).paths == ["a.md", "out/a.md"]
+    assert list_documents("docs", None, ["sub", "!out/"]).paths == ["a.docx", "a.md", "out/a.md"]
     assert list_documents("docs/sub/node_modules", None).paths == ["a.md"]
-    with pytest.raises(UnreadableError, match=r"a\.docx: unreadable without the extra `office`"):
-        list_documents("docs/a.docx", None)
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,8 @@ def write_table(path: Path, columns: str) -> str:
         ("origin chinese", TextColumns(), {"chinese": "chinese"}),
         ("links", TextColumns(), {"links": "english"}),
         ("url", TextColumns(), {"url": "standard"}),
-        ("short", TextColumns(), {}),
+        ("short", TextColumns(), {"short": "english"}),
+        ("hash", TextColumns(), {}),
         ("title german", TextColumns("", "title", "", ("german", "title")), {"title": "english", "german": "german"}),
     ],
 )
@@ -101,7 +102,7 @@ def write_products(path: Path, keys: bool = True) -> str:
 @pytest.mark.parametrize(
     ("texts", "extra_words", "extra_embed"),
     [
-        (TextColumns(), {"text": ("name", "tags", "a_b")}, ()),
+        (TextColumns(), {"text": ("name", "tags", "a_b", "code")}, ()),
         (TextColumns(words="text"), {}, ()),
         (TextColumns(words="tags, a,b,name", more_words=("text",)), {"name": ("tags", "a_b")}, ()),
         (TextColumns(embed="tags,text", extra_embed=("name", "text")), {}, ("name", "tags")),
@@ -130,7 +131,7 @@ def test_a_row_is_found_by_any_word(server: LocalServer, tmp_path: Path, capsys:
     for word in ("aldwick", "walnut", "quill", "tables"):
         printed, _ = run(capsys, "search", "products", word, *source)
         assert printed.startswith("1. id 1 ") and 'tags: ["walnut"]' in printed and 'a_b: {"by": "Quill"}' in printed
-    assert "Searched the columns name, tags, a_b, text." in run(capsys, "search", "products", "example", *source)[1]
+    assert "the columns name, tags, a_b, code, text." in run(capsys, "search", "products", "example", *source)[1]
     assert '["walnut"]' in run(capsys, "query", "products", *source)[0].split()
     assert "StringData" in run(capsys, "query", "products", *source, "--json")[0]
     for words in ((), ("walnut",), ("--text", "walnut")):
@@ -157,7 +158,7 @@ def test_an_import_with_keys_can_be_repeated(
         ((*options, "--model", "other"), "has the model"),
     ):
         refusal = fails(capsys, "import", path, *others, *target)
-        assert reason in refusal and 'drop_collection("again")' in refusal
+        assert reason in refusal and "elanus drop again --from" in refusal
     client.add_collection_field("again", "label", DataType.VARCHAR, max_length=9, nullable=True)
     assert "no column for the field label" in fails(capsys, "import", path, *options, *target)
     run(capsys, "import", keyless, "--words", "text", *target)
@@ -182,6 +183,8 @@ def test_a_target_without_extra_inputs(
 
     monkeypatch.setattr(MilvusServer, "accepts_extra_inputs", lambda _: False)
     assert "it reads text alone" in run(capsys, "import", path, "--into", "alone", *target)[0]
+    for _ in range(2):
+        run(capsys, "import", path, "--into", "repeated", "--words", "name,text", *target)
     assert "cannot be embedded together" in fails(capsys, "import", path, "--into", "refused", *embed, *target)
     plans = plan_database(client, "default", keeps_auto_id=True, keeps_extra_inputs=False).collections
     notes = {plan.name: " ".join(plan.notes) for plan in plans}

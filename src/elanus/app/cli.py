@@ -24,6 +24,7 @@ from elanus.base.platform import SYSTEM
 _SERVER_SCHEMES: Final = ("http://", "https://", "tcp://")
 _SERVER_ARGUMENTS: Final = ("to", "place", "server", "store")
 """The names under which the commands that have `--token` hold their server."""
+_SYNONYMS: Final = dict.fromkeys(("delete", "remove", "rm"), "drop") | dict.fromkeys(("ls", "collections"), "list")
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -61,14 +62,19 @@ def _import_frozen(module: str) -> None:
 
 
 def _parse(words: Sequence[str]) -> argparse.Namespace:
-    """Parse a command line. Exits for the help, and with the command's own usage for wrong arguments."""
+    """Parse a command line. Exits for the help, and with the command's example for wrong arguments."""
+    if list(words[:1]) == ["help"]:
+        words = [*words[1:2], "--help"]
     name = next((word for word in words if not word.startswith("-")), "")
     top, parsers = _build_parsers([COMMANDS[name]] if name in COMMANDS else [])
     if not words:
         top.print_help()
         top.exit(EXIT_WRONG_SETTINGS)
     if name == words[0] and name not in COMMANDS:
-        top.error(f"unknown command {name!r}{format_hint(name, list(COMMANDS), 'commands')}")
+        hint = (
+            f"; did you mean {_SYNONYMS[name]}?" if name in _SYNONYMS else format_hint(name, list(COMMANDS), "commands")
+        )
+        top.error(f"unknown command {name!r}{hint}")
     args, unknown = top.parse_known_args(words)
     if unknown:
         parsers[name].error(f"unrecognized arguments: {' '.join(unknown)}")
@@ -104,7 +110,7 @@ def _build_parsers(commands: Iterable[Command]) -> tuple[argparse.ArgumentParser
         prog="elanus",
         usage="%(prog)s COMMAND ...",
         description=_format_overview(),
-        epilog="`elanus COMMAND --help` shows a command's options and an example.",
+        epilog="`elanus help COMMAND` shows a command's options and an example.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     version = f"elanus {elanus.__version__}"
@@ -122,10 +128,19 @@ class _Parser(argparse.ArgumentParser):
         super().error(hide_logins(message))
 
 
-class _CommandParser(_Parser):
+class _CommandParser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        """Show the example in place of the usage, which may take ten lines."""
+        advice = f"example: {self._example}\n`{self.prog} --help` lists the options."
+        self.exit(EXIT_WRONG_SETTINGS, f"{self.prog}: error: {hide_logins(message)}\n{advice}\n")
+
+    @property
+    def _example(self) -> str:
+        return COMMANDS[self.prog.split()[-1]].example
+
     def format_help(self) -> str:
         """Append the example. As an epilog it would be wrapped, and could not be copied."""
-        return f"{super().format_help()}\nexample:\n  {COMMANDS[self.prog.split()[-1]].example}\n"
+        return f"{super().format_help()}\nexample:\n  {self._example}\n"
 
 
 def _format_overview() -> str:

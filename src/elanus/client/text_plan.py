@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias
 
 from elanus.base.errors import ElanusError
 from elanus.model.filter_joining import TemplatedFilter, join_filters
+from elanus.model.passages import DIGEST, has_passages
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import FunctionType
 
@@ -27,6 +28,12 @@ def list_text_sources(schema: CollectionSchema) -> dict[str, str]:
         for function in schema.functions
         if function.function_type in (FunctionType.TEXT_EMBEDDING, FunctionType.BM25)
     }
+
+
+def list_readable_fields(schema: CollectionSchema) -> list[str]:
+    """Return all output fields but the vectors and the import's own record of a file."""
+    names = [field.name for field in schema.fields if not field.data_type.is_vector]
+    return [name for name in names if name != DIGEST] if has_passages(schema) else names
 
 
 def plan_search(body: Body, schema: CollectionSchema, reranker: str | None = None) -> Body:

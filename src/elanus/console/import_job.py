@@ -20,7 +20,7 @@ from elanus.exchange.importing import (
     fitted_batches,
 )
 from elanus.exchange.new_collection import collection_body
-from elanus.exchange.notes import NoteKind, as_note, spell_flag, word
+from elanus.exchange.notes import NoteKind, Option, as_note, word
 from elanus.exchange.table_plan import Table, TableChoices, TablePlan
 from elanus.exchange.target import TargetFacts
 from elanus.exchange.writing import write_requests
@@ -54,18 +54,19 @@ class ImportJob:
         plan = TablePlan(table, proposed, choices, TargetFacts(existing, accepts_extra_inputs))
         proposal, checked = plan.proposal, plan.check(lambda _: None)
         self._batches = lambda: fitted_batches(sources, proposal, lambda _: None)
+        notes = [*plan.notes, *plan.describe_repeats(is_upsert=plan.replaces_rows)]
         review = FileReview(
             proposal=msgspec.to_builtins(proposal),
             examples={name: list(values) for name, values in proposals.examples_of(proposal, found).items()},
             # The page shows the analyzer in a control, not in a note.
-            notes=[word(note, spell_flag) for note in plan.notes if as_note(note).kind is not NoteKind.ANALYZER],
+            notes=[word(note, _spell_control) for note in notes if as_note(note).kind is not NoteKind.ANALYZER],
             row_count=checked.row_count,
             fault_count=checked.fault_count,
             faults=list(checked.faults),
             analyzers=list(ANALYZERS),
             suggested_analyzers=proposals.suggest_analyzers(proposal, found),
         )
-        return ImportPlan(review, collection_body(proposal) if schema is None else None, bool(plan.key_name))
+        return ImportPlan(review, collection_body(proposal) if schema is None else None, bool(proposal.key_name))
 
     def _open(self, body: FileBody) -> TableSource:
         """Store the upload under a name of which only the extension, which selects the reader, is the user's."""
@@ -90,6 +91,11 @@ class ImportJob:
     def next_write(self) -> bytes:
         """Return the next Insert or Upsert message, or no bytes after the last."""
         return next(self._requests, b"")
+
+
+def _spell_control(option: Option) -> str:
+    """Return the page's name for an option, or "" if it has no such control."""
+    return option.name if option.name in ("encoding", "separator") else ""
 
 
 def main() -> None:

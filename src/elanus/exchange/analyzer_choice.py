@@ -40,6 +40,28 @@ ANALYZERS: Final[dict[str, dict[str, Any]]] = {
     "icu": {"tokenizer": "icu", "filter": ["removepunct", "lowercase"]},
 }
 """The `analyzer_params` for each name."""
+_FOLDING: Final = ["lowercase", "asciifolding"]
+_FOLDED_ANALYZERS: Final[dict[str, dict[str, Any]]] = {
+    STANDARD: {"tokenizer": STANDARD, "filter": _FOLDING},
+    **{
+        language: {"tokenizer": STANDARD, "filter": [*_FOLDING, {"type": "stemmer", "language": language}]}
+        for language in _FUNCTION_WORDS
+    },
+    "icu": {"tokenizer": "icu", "filter": ["removepunct", *_FOLDING]},
+}
+"""The same without accents. Folding comes first, since a stemmer does not know a word that lacks its accents."""
+_FOLDED_ANALYZERS["english"]["filter"].append({"type": "stop", "stop_words": ["_english_"]})
+_ACCENTED: Final = re.compile("[\u00c0-\u024f\u1e00-\u1eff]")
+"""The Latin letters beyond ASCII."""
+_ACCENTED_WORD_SHARE_MAX: Final = 2 / 3
+"""Above it, as in Vietnamese, the accents are what tells words apart."""
+_NAME_PARTICLES: Final = frozenset(
+    "van von der den zu da do dos del della di le les du des el los las y al".split()  # noqa: SIM905
+)
+"""Function words that an English table has in names, such as Los Angeles."""
+_FOREIGN_LETTER_SHARE_MIN: Final = 0.3
+_FOREIGN_WORD_SHARE_MIN: Final = 0.05
+_FOREIGN_WORDS_MIN: Final = 2
 _UNSPACED_SCRIPTS: Final = (
     ("japanese", re.compile("[\u3040-\u30ff]")),
     ("korean", re.compile("[\uac00-\ud7a3]")),
@@ -65,6 +87,15 @@ _UNSPACED_PAIR: Final = re.compile(f"(?:{_UNSPACED}){{1,2}}")
 _WHOLE_WORD: Final = re.compile(r"\b[^\W\d_]++\b")
 """The letters of a hash or a serial number are none."""
 _PHRASE_SHARE_MIN: Final = 0.25
+_HASH: Final = re.compile(
+    r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+    r"|(?<![0-9a-z])(?=[0-9a-f]*\d[a-f])[0-9a-f]{16,}"
+    r"|(?<![0-9a-z])(?=(?:[0-9a-z]*?\d[a-z]){2})[0-9a-z]{20,}",
+    re.ASCII | re.IGNORECASE,
+)
+"""A UUID, a hexadecimal digest, or a long run in which digits and letters alternate, such as a ULID."""
+_CODE: Final = re.compile(r"[^\W\d_]|^\d[\d-]{3,}$")
+"""Finds a letter, or matches a number that stayed text, such as 01234."""
 
 
 class Wordiness(NamedTuple):
@@ -80,6 +111,28 @@ def measure_wordiness(texts: Sequence[str]) -> Wordiness:
     spaced = [_UNSPACED_PAIR.sub(r" \g<0> ", _URL.sub(" ", text.lower())) for text in texts if text]
     phrase_count = sum(len(list(filter(_WHOLE_WORD.search, text.split()))) > 1 for text in spaced)
     return Wordiness(phrase_count > _PHRASE_SHARE_MIN * len(spaced), len(set(_WHOLE_WORD.findall(" ".join(spaced)))))
+
+
+def are_hashes(texts: Sequence[str]) -> bool:
+    """Return whether most of these values are UUIDs or hashes, which nobody types."""
+    values = list(filter(None, texts))
+    return 2 * sum(" " not in value and bool(_HASH.search(value)) for value in values) > len(values)
+
+
+def has_words_or_codes(texts: Sequence[str]) -> bool:
+    """Return whether one of these values has a word or a code outside URLs and hashes."""
+    return any(_CODE.search(_HASH.sub(" ", _URL.sub(" ", text.lower()))) for text in texts)
+
+
+def analyzer_parameters(name: str, *, folds_accents: bool) -> dict[str, Any]:
+    """Return the `analyzer_params` for a name. Not every analyzer can fold accents."""
+    return _FOLDED_ANALYZERS[name] if folds_accents and name in _FOLDED_ANALYZERS else ANALYZERS[name]
+
+
+def should_fold_accents(texts: Sequence[str]) -> bool:
+    """Return whether searches of these texts should ignore accents."""
+    words = _words(texts)
+    return sum(map(bool, map(_ACCENTED.search, words))) <= _ACCENTED_WORD_SHARE_MAX * len(words)
 
 
 def choose_analyzer(texts: Sequence[str]) -> str:
@@ -113,6 +166,21 @@ def is_english(texts: Sequence[str]) -> bool:
         # Indonesian or Swahili has neither known function words nor other letters.
         return len(words) < _ENGLISH_WORDS_MIN and (not words or analyzer == "english")
     return analyzer == "english" or scores["english"] == max(scores.values())
+
+
+def is_foreign(texts: Sequence[str]) -> bool:
+    """Return whether there is evidence of another language than English. Names and codes are none."""
+    words = _words(texts)
+    letters = "".join(words)
+    latin_count = len(letters.encode("ascii", "ignore")) + len(_ACCENTED.findall(letters))
+    if len(letters) - latin_count > _FOREIGN_LETTER_SHARE_MIN * len(letters):
+        return True
+    lower_case = set(filter(str.islower, re.findall(r"[^\W\d_]+", " ".join(texts))))
+    known = {word for language, common in _FUNCTION_WORDS.items() if language != "english" for word in common.split()}
+    signs = {word for word in lower_case if word in known or _ACCENTED.search(word)} - _NAME_PARTICLES
+    count = sum(word in signs for word in words)
+    is_frequent = count >= _FOREIGN_WORD_SHARE_MIN * len(words) and count > _count_function_words(words)["english"]
+    return is_frequent and len(signs) >= _FOREIGN_WORDS_MIN
 
 
 def _words(texts: Sequence[str]) -> list[str]:

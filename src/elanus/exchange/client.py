@@ -46,10 +46,12 @@ _channel_of = attrgetter("_final_channel")
 class MilvusServer:
     """The server that a pymilvus client is connected to."""
 
-    def __init__(self, client: Any) -> None:
+    def __init__(self, client: Any, attempts_max: int = 0) -> None:
+        """`attempts_max` replaces `ATTEMPTS_MAX`, for calls that are not worth a long wait."""
         if not hasattr(client, "_get_connection") or inspect.iscoroutinefunction(getattr(client, "insert", None)):
             raise TypeError(f"expected a pymilvus.MilvusClient, not {type(client).__name__}")
         self._client = client
+        self._attempts_max = attempts_max
 
     def call(self, method: str, request: bytes, *, is_idempotent: bool = True) -> bytes:
         """Make a call and return its successful reply. Raises MilvusException on failure.
@@ -59,14 +61,16 @@ class MilvusServer:
         import grpc
 
         backoff = Backoff(None, PAUSE_S, PAUSE_S_MAX)
-        for attempt in range(1, ATTEMPTS_MAX + 1):
+        attempts_max = self._attempts_max or ATTEMPTS_MAX
+        for attempt in range(1, attempts_max + 1):
             try:
                 reply: bytes = self._invoke(method, request)
                 refusal = _refusal_of(reply) if method in _RETURN_STATUS else refusal_in(reply)
                 if refusal is None:
                     return reply
-                if refusal.code != _RATE_LIMIT or attempt == ATTEMPTS_MAX:
+                if refusal.code != _RATE_LIMIT or attempt == attempts_max:
                     refuse(refusal.code, refusal.reason)
+                self._report_wait(refusal.reason)
             except grpc.RpcError as error:
                 message = f"{error.code().name}: {error.details()}"
                 is_unavailable = error.code() is grpc.StatusCode.UNAVAILABLE
@@ -74,10 +78,13 @@ class MilvusServer:
                     refuse(
                         OutcomeUnknownError.code, f"the outcome of {method} is unknown, read before writing: {message}"
                     )
-                if not is_unavailable or attempt == ATTEMPTS_MAX:
+                if not is_unavailable or attempt == attempts_max:
                     refuse(ElanusError.code, f"{method} failed: {message}")
             time.sleep(backoff.next_s())
         raise AssertionError("the last attempt returns or raises")
+
+    def _report_wait(self, reason: str) -> None:
+        """Take note that a call is sent again after a pause. Only imports tell their users."""
 
     def _invoke(self, method: str, request: bytes) -> Any:
         # Look up the channel each time: pymilvus opens a new one if the server has moved.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -10,7 +10,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.array_types import Ints64
 from elanus.base.limits import JSON_BYTES_MAX, TEXT_BYTES_MAX
+from elanus.exchange.literal_values import convert_literal, find_literal_problems
 from elanus.exchange.proposal import PLACEHOLDER, FieldProposal, Proposal
 from elanus.exchange.stored_state import without_hidden_keys
 from elanus.exchange.table_detection import RowFault, TableChunk
@@ -44,6 +46,13 @@ class CoercedChunk(NamedTuple):
 
 def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_json: bool = False) -> CoercedChunk:
     """Convert a chunk of a `TableSource` to the proposal's fields."""
+    return CoercedChunk(*fit_rows(file, chunk, proposal, is_text=is_text, is_json=is_json)[:2])
+
+
+def fit_rows(
+    file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_json: bool
+) -> tuple[pa.RecordBatch, tuple[RowFault, ...], Ints64]:
+    """Like `fit`, and also return where in the chunk each valid row is."""
     rows = len(chunk.lines)
     is_valid = np.ones(rows, np.bool_)
     columns: dict[str, pa.Array] = {}
@@ -60,7 +69,9 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
             continue
         if array is None:
             array = pa.nulls(rows, pa.large_string())
-        if pa.types.is_decimal(array.type):  # Its digits are exact as a string, an integer or JSON.
+        if chunk.is_literal:
+            parsed = convert_literal(field, array)
+        elif pa.types.is_decimal(array.type):  # Its digits are exact as a string, an integer or JSON.
             parsed = _convert_decimals(field.data_type, convert_decimals(array, DataType.VARCHAR))
         elif field.data_type is DataType.JSON and chunk.is_verbatim:
             parsed = documents(array, is_any=True, is_verbatim=True)
@@ -73,20 +84,22 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
         else:
             parsed = _convert_typed(field, array, proposal.spelling)
         problems = _problems(field, array, parsed, needs_text=name == proposal.embed and not proposal.extra_embed)
+        if chunk.is_literal:
+            problems = (*find_literal_problems(field, array, parsed), *problems)
         if name == DYNAMIC_FIELD_NAME:
             problems = (*problems, (~_are_objects(parsed.values), "not a JSON object"))
-        is_plain_text = field.data_type.is_string and not field.nullable
+        is_plain_text = field.data_type.is_string and not field.nullable and not chunk.is_literal
         columns[name] = pc.fill_null(parsed.values, "") if is_plain_text else parsed.values
         for is_wrong, problem in problems:
             found = is_wrong & is_valid
-            faults += [_fault(file, chunk, source, position, problem) for position in np.flatnonzero(found).tolist()]
+            faults += [describe_row(file, chunk, source, at, problem) for at in np.flatnonzero(found).tolist()]
             is_valid &= ~is_wrong
     batch = pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
     batch = batch if is_valid.all() else batch.filter(pa.array(is_valid))
     if proposal.extra_embed and (is_empty := _lack_text(batch, proposal)).any():
         positions = np.flatnonzero(is_valid)[is_empty].tolist()
         source = proposal.fields[proposal.embed].source or proposal.embed
-        faults += [_fault(file, chunk, source, position, _NO_TEXT) for position in positions]
+        faults += [describe_row(file, chunk, source, position, _NO_TEXT) for position in positions]
         is_valid[positions] = False
         batch = batch.filter(pa.array(~is_empty))
     batch = _with_undeclared(batch, proposal)
@@ -94,21 +107,27 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
         is_long = _is(pc.greater, pc.binary_length(batch[DYNAMIC_FIELD_NAME]), JSON_BYTES_MAX)
         problem = f"the columns of the dynamic field are longer than {JSON_BYTES_MAX} bytes together"
         positions = np.flatnonzero(is_valid)[is_long].tolist()
-        faults += [_fault(file, chunk, DYNAMIC_FIELD_NAME, position, problem) for position in positions]
+        faults += [describe_row(file, chunk, DYNAMIC_FIELD_NAME, position, problem) for position in positions]
         batch = batch.filter(pa.array(~is_long)) if positions else batch
-    return CoercedChunk(batch, tuple(faults))
+        is_valid[positions] = False
+    return batch, tuple(faults), np.flatnonzero(is_valid)
 
 
 def _lack_text(batch: pa.RecordBatch, proposal: Proposal) -> Mask:
     """Return which rows have no string in any input of the embedding."""
-    is_empty = np.ones(batch.num_rows, np.bool_)
-    for name in (*proposal.extra_embed, proposal.embed):
-        values, data_type = batch[name], proposal.fields[name].data_type
-        if not pa.types.is_null(values.type):
-            is_written_out = data_type is DataType.ARRAY and not is_list(values.type)
-            texts = join_texts([DataType.JSON if is_written_out else data_type], [values])
-            is_empty &= _is(pc.equal, pc.binary_length(texts), 0)
-    return is_empty
+    types = {name: proposal.fields[name].data_type for name in (*proposal.extra_embed, proposal.embed)}
+    return _is(pc.equal, pc.binary_length(join_inputs(batch, types)), 0)
+
+
+def join_inputs(batch: pa.RecordBatch, types: Mapping[str, DataType]) -> pa.Array:
+    """Return each row's text for a function whose inputs have these names and types. An absent column is null."""
+    kinds, columns = [DataType.VARCHAR], [pa.nulls(batch.num_rows, pa.large_string())]
+    for name, data_type in types.items():
+        if name in batch.schema.names and not pa.types.is_null(batch[name].type):
+            is_written_out = data_type is DataType.ARRAY and not is_list(batch[name].type)
+            kinds.append(DataType.JSON if is_written_out else data_type)
+            columns.append(batch[name])
+    return join_texts(kinds, columns)
 
 
 def _with_undeclared(batch: pa.RecordBatch, proposal: Proposal) -> pa.RecordBatch:
@@ -133,7 +152,8 @@ def _are_objects(values: pa.Array) -> Mask:
     return np.asarray(pc.fill_null(pc.match_substring_regex(values, r"^\s*\{"), True))
 
 
-def _fault(file: str, chunk: TableChunk, column: str, position: int, problem: str) -> RowFault:
+def describe_row(file: str, chunk: TableChunk, column: str, position: int, problem: str) -> RowFault:
+    """Return the fault of the chunk's row at a position."""
     cells = {name: array[position].as_py() for name, array in chunk.columns.items()}
     cells = {name: cell.decode() if isinstance(cell, bytes) else cell for name, cell in cells.items()}  # JSON
     value = cells.get(column)
@@ -150,7 +170,8 @@ def _problems(
     is_absent = np.asarray(values.is_null()) & parsed.is_valid
     found: list[tuple[Mask, str]] = [(~parsed.is_valid, f"not a valid {kind.label}")]
     if needs_text:
-        found.append((is_absent, _NO_TEXT))
+        is_empty = is_absent if pa.types.is_null(values.type) else _is(pc.equal, pc.binary_length(values), 0)
+        found.append((is_absent | is_empty, _NO_TEXT))
     elif not field.nullable and (field.key or not kind.is_string):
         found.append((is_absent, "the vector is missing" if kind.is_vector else "a value is required"))
     if pa.types.is_null(values.type):

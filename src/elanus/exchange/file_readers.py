@@ -51,7 +51,8 @@ _ARROW: Final = (".arrow", ".feather", ".ipc")
 _OBJECTS: Final = (".json", ".geojson", ".jsonl", ".ndjson")
 _SHARDS: Final = (*_PARQUET, *_ARROW, *_OBJECTS, ".csv", ".tsv", *ARRAY_EXTENSIONS, *_SHEETS)
 _UNSUPPORTED: Final = re.compile(
-    r"\.(pkl|pickle|pt|pth|safetensors|faiss|index|bin|fbin|u8bin|mat|orc|avro|sqlite3?|db|zip|tar|tgz|7z|bz2|xz|zst|pdf|docx)$"
+    r"\.(pkl|pickle|pt|pth|safetensors|faiss|index|bin|fbin|u8bin|mat|orc|avro|sqlite3?|db|zip|tar|tgz|7z|bz2|xz|zst|pdf|docx"
+    r"|png|jpe?g|gif|webp|bmp|tiff?|heic|mp[34]|wav|mov)$"
 )
 """Binary formats that would otherwise be taken for text in an unknown encoding."""
 
@@ -83,6 +84,8 @@ class TableSource(NamedTuple):
     array_rows: int = 0
     origin: ExportOrigin | None = None
     """Set for a Parquet file of `elanus export`."""
+    is_literal: bool = False
+    """The table is in memory. Its names are never changed, and its strings never parsed."""
 
 
 @contextmanager

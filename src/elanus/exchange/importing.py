@@ -1,30 +1,40 @@
-"""Checks the rows of files against a proposal, and fills a collection with them."""
+"""Converts the rows of a table to the fields of a proposal, and finds the invalid ones."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from importlib.metadata import version
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import pyarrow as pa
 
+from elanus.base.array_types import Ints64
 from elanus.base.errors import ElanusError
-from elanus.exchange.bulk_import import bulk_import_batches
-from elanus.exchange.client import MilvusServer
-from elanus.exchange.coercion import fit
+from elanus.exchange.coercion import describe_row, fit_rows
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.proposal import (
     FAULTS_SHOWN,
     Proposal,
 )
-from elanus.exchange.supplied_fields import Support, probe_options
-from elanus.exchange.table_detection import RowFault
-from elanus.exchange.writing import write_table
-from elanus.wire.proto.own_options import KEEP_KEYS
+from elanus.exchange.table_detection import RowFault, TableChunk
+
+OnFaults: TypeAlias = Callable[[Sequence[RowFault]], None]
 
 
 class BadRowsError(ElanusError):
     """Some rows cannot be imported. The message lists them."""
+
+
+@contextmanager
+def reporting_os_errors() -> Iterator[None]:
+    """Convert an OSError to a one-line ElanusError."""
+    try:
+        yield
+    except OSError as error:
+        raise ElanusError(f"{error.filename or 'a file'}: {error.strerror or error}") from error
+    except (pa.ArrowException, OverflowError, UnicodeError) as error:
+        raise ElanusError(f"a value cannot be converted: {error}") from error
 
 
 def has_later_types() -> bool:
@@ -32,16 +42,34 @@ def has_later_types() -> bool:
     return int(version("pymilvus").partition(".")[0]) >= 3
 
 
-def fitted_batches(
-    sources: Sequence[TableSource], proposal: Proposal, on_faults: Callable[[Sequence[RowFault]], None]
-) -> Iterator[pa.RecordBatch]:
-    """Yield the valid rows of all files, coerced to the fields. `on_faults` receives the others and may raise."""
+class FittedRows(NamedTuple):
+    """The valid rows of a file's chunk, coerced to the fields, and their positions in that chunk."""
+
+    batch: pa.RecordBatch
+    file: str
+    chunk: TableChunk
+    positions: Ints64
+
+    def describe_row(self, row: int, column: str, problem: str) -> RowFault:
+        """Return the fault of one of the batch's rows."""
+        return describe_row(self.file, self.chunk, column, int(self.positions[row]), problem)
+
+
+def fit_sources(sources: Sequence[TableSource], proposal: Proposal, on_faults: OnFaults) -> Iterator[FittedRows]:
+    """Yield the valid rows of all files. `on_faults` receives the others and may raise."""
     for source in sources:
         for chunk in source.read():
-            batch, faults = fit(source.path, chunk, proposal, is_text=source.is_text, is_json=source.is_json)
+            batch, faults, positions = fit_rows(
+                source.path, chunk, proposal, is_text=source.is_text, is_json=source.is_json
+            )
             if faults:
                 on_faults(faults)
-            yield batch
+            yield FittedRows(batch, source.path, chunk, positions)
+
+
+def fitted_batches(sources: Sequence[TableSource], proposal: Proposal, on_faults: OnFaults) -> Iterator[pa.RecordBatch]:
+    """Like `fit_sources`, but yield only the batches."""
+    return (rows.batch for rows in fit_sources(sources, proposal, on_faults))
 
 
 class RowCheck(NamedTuple):
@@ -58,53 +86,25 @@ class RowCheck(NamedTuple):
         return "\n".join([heading, *self.faults, *([f"… and {more_count:,} more"] if more_count else [])])
 
 
-def check_rows(sources: Sequence[TableSource], proposal: Proposal, progress: Callable[[int], None]) -> RowCheck:
-    """Convert every row without writing it."""
+def check_rows(
+    sources: Sequence[TableSource],
+    proposal: Proposal,
+    progress: Callable[[int], None],
+    on_batch: Callable[[pa.RecordBatch], None] = lambda _: None,
+    on_faults: OnFaults = lambda _: None,
+) -> RowCheck:
+    """Convert every row without writing it. The callbacks receive the valid and the invalid rows, and may raise."""
     first: list[str] = []
     row_count = fault_count = 0
 
     def count(faults: Sequence[RowFault]) -> None:
         nonlocal fault_count
+        on_faults(faults)
         fault_count += len(faults)
         first.extend(map(str, sorted(faults, key=lambda fault: fault.line)[: FAULTS_SHOWN - len(first)]))
 
     for batch in fitted_batches(sources, proposal, count):
+        on_batch(batch)
         row_count += batch.num_rows
         progress(row_count + fault_count)
     return RowCheck(row_count, fault_count, first)
-
-
-def fill(
-    client: Any,
-    proposal: Proposal,
-    batches: Iterator[pa.RecordBatch],
-    progress: Callable[[int], None],
-    *,
-    replace: bool,
-    objects: str = "",
-    options: Sequence[str] | None = None,
-    **row_security: Any,
-) -> int:
-    """Write all batches and return the row count.
-
-    `replace` upserts, which makes the import repeatable. Pass `objects`, the directory of a local server's object
-    store, to load many new rows with a bulk import. `row_security` has those arguments of `write`. `options` are those
-    of `SuppliedFields`. Without them, rows with automatic keys keep their keys if the server can replace such rows, and
-    are inserted otherwise.
-    """
-    if objects:
-        return bulk_import_batches(client, objects, proposal.collection, batches, progress)
-
-    def counted() -> Iterator[pa.RecordBatch]:
-        count = 0
-        for batch in batches:
-            yield batch
-            count += batch.num_rows
-            progress(count)
-
-    if options is None:
-        options = ()
-        if replace and MilvusServer(client).describe(proposal.collection)[0].primary.auto_id:
-            replace = probe_options(client, proposal.collection, [KEEP_KEYS], row_security) is Support.GRANTED
-            options = (KEEP_KEYS,) if replace else ()
-    return write_table(client, proposal.collection, counted(), row_security, upsert=replace, options=options).row_count

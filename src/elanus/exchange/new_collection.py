@@ -3,20 +3,41 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, UNICODE
-from elanus.exchange.client import call_errors, describe_error
-from elanus.exchange.proposal import EMBEDDED, MODEL_DIMENSION, FieldProposal, Proposal, ProposalError
+from elanus.base.errors import ElanusError
+from elanus.exchange import model_choice
+from elanus.exchange.analyzer_choice import STANDARD, UNICODE, analyzer_parameters
+from elanus.exchange.client import NO_APPLIED_PROMPTS, MilvusServer, call_errors, describe_error
+from elanus.exchange.model_choice import describe_destination
+from elanus.exchange.notes import warning
+from elanus.exchange.proposal import MODEL_DIMENSION, FieldProposal, Proposal, ProposalError
 from elanus.exchange.reporter import Reporter
-from elanus.model.types import DataType
+from elanus.exchange.resending import ResendingServer
+from elanus.model import prompts
+from elanus.model.schema import CollectionSchema, FunctionSchema
+from elanus.model.types import DataType, FunctionType
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.schemas import type_of
 
 _METRICS: Final = {DataType.SPARSE_FLOAT_VECTOR: "IP", DataType.BINARY_VECTOR: "HAMMING"}
 _MODEL_DIMENSION: Final = re.compile(r"the embedding obtained from the model is \[(\d+)\]")
+DESCRIPTION: Final = "Created by an import"
+"""Tells a collection that a killed import has left unfinished from a user's own, so it must never change."""
+
+
+class Guesses(NamedTuple):
+    """What the import has chosen and may give up if the server refuses it, because the user did not ask for it."""
+
+    analyzer: bool = False
+    words: bool = False
+
+
+class UnavailableModelError(ElanusError):
+    """The multilingual model cannot be loaded here or on the server. Nothing was written."""
 
 
 def metric_for(vector_type: DataType) -> str:
@@ -28,7 +49,8 @@ def text_search_parameters(proposal: Proposal, name: str) -> dict[str, Any]:
     """Return the parameters that give the field full-text search and `text_match`, if it is to have them."""
     if name not in proposal.analyzers:
         return {}
-    return {"enable_analyzer": True, "enable_match": True, "analyzer_params": ANALYZERS[proposal.analyzers[name]]}
+    analyzer = analyzer_parameters(proposal.analyzers[name], folds_accents=proposal.fold_accents)
+    return {"enable_analyzer": True, "enable_match": True, "analyzer_params": analyzer}
 
 
 def collection_body(proposal: Proposal, model_dimension: int = MODEL_DIMENSION) -> b.CreateCollectionBody:
@@ -36,24 +58,26 @@ def collection_body(proposal: Proposal, model_dimension: int = MODEL_DIMENSION) 
     declared = {name: field for name, field in proposal.fields.items() if not field.undeclared}
     fields = [_field_body(name, field, text_search_parameters(proposal, name)) for name, field in declared.items()]
     indexes = [
-        b.IndexBody(field_name=name, index_type="AUTOINDEX", metric_type=field.metric or metric_for(field.data_type))
+        _index_body(name, field.metric or metric_for(field.data_type))
         for name, field in declared.items()
         if field.data_type.is_vector
     ]
     functions = []
     for name, terms in proposal.term_fields.items():
         fields.append(b.FieldBody(field_name=terms, data_type="SparseFloatVector"))
-        indexes.append(b.IndexBody(field_name=terms, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25"))
+        indexes.append(_index_body(terms, "BM25"))
         names = {"input_field_names": [name], "output_field_names": [terms]}
         params = proposal.term_parameters(name)
         functions.append(b.FunctionBody(name=f"count_{terms}", type="BM25", params=params, description="", **names))
     if proposal.embed:
-        dimension, model = {"dim": model_dimension}, proposal.model_parameters
-        fields.append(b.FieldBody(field_name=EMBEDDED, data_type="FloatVector", element_type_params=dimension))
-        indexes.append(b.IndexBody(field_name=EMBEDDED, index_type="AUTOINDEX", metric_type="COSINE"))
-        names = {"input_field_names": [proposal.embed], "output_field_names": [EMBEDDED]}
+        model, vector = proposal.model_parameters, proposal.embedding_field
+        dimension = {"dim": int(model.get("dim", model_dimension))}
+        fields.append(b.FieldBody(field_name=vector, data_type="FloatVector", element_type_params=dimension))
+        indexes.append(_index_body(vector, "COSINE"))
+        names = {"input_field_names": [proposal.embed], "output_field_names": [vector]}
         functions.append(b.FunctionBody(name="embed", type="TextEmbedding", params=model, description="", **names))
-    schema = b.SchemaBody(fields=fields, functions=functions, enable_dynamic_field=declared != proposal.fields)
+    is_dynamic = proposal.dynamic or declared != proposal.fields
+    schema = b.SchemaBody(fields=fields, functions=functions, enable_dynamic_field=is_dynamic, description=DESCRIPTION)
     return b.CreateCollectionBody(collection_name=proposal.collection, schema=schema, index_params=indexes)
 
 
@@ -79,18 +103,64 @@ def _field_body(name: str, field: FieldProposal, text_search: dict[str, Any]) ->
     )
 
 
-def create_proposed(client: Any, proposal: Proposal, reporter: Reporter, *, is_analyzer_named: bool) -> None:
-    """Create the collection. If the server lacks an analyzer that the user did not ask for, use the standard one."""
+def create_proposed(client: Any, proposal: Proposal, guesses: Guesses, reporter: Reporter) -> None:
+    """Create the collection, without the guesses that the server refuses.
+
+    Raises UnavailableModelError if it refuses the multilingual model.
+    """
+    function = FunctionSchema(0, "", FunctionType.TEXT_EMBEDDING, params=proposal.model_parameters)
+    if proposal.embed and prompts.are_opted_in(function) and not MilvusServer(client).applies_prompts():
+        raise ProposalError(f"the model's prompts would be ignored, since {NO_APPLIED_PROMPTS}: leave them out")
     try:
-        make_collection(client, proposal)
+        if proposal.embed and describe_destination(function.params):
+            ResendingServer(client, reporter).resend(partial(make_collection, client, proposal))
+        else:
+            make_collection(client, proposal)
     except call_errors() as error:
-        is_guess = UNICODE in proposal.analyzers.values() and not is_analyzer_named
-        if not is_guess or UNICODE not in describe_error(error):
+        reason = describe_error(error)
+        if proposal.model == model_choice.MULTILINGUAL_MODEL and model_choice.MULTILINGUAL_MODEL in reason:
+            raise UnavailableModelError(reason) from error
+        if guesses.analyzer and UNICODE in proposal.analyzers.values() and UNICODE in reason:
+            reporter.note(
+                f"This server has no {UNICODE} analyzer, so {STANDARD} is used, which cuts words at some marks."
+            )
+            analyzers = {name: STANDARD if kind == UNICODE else kind for name, kind in proposal.analyzers.items()}
+            analyzer = analyzers.pop(proposal.words, STANDARD)
+            simpler = msgspec.structs.replace(proposal, analyzer=analyzer, more_words=analyzers)
+            create_proposed(client, simpler, guesses, reporter)
+        elif guesses.words and proposal.words and proposal.has_vectors and not proposal.embed:
+            if client.has_collection(proposal.collection):
+                raise
+            make_collection(client, proposal.without_words())
+            reporter.note(warning(f"{proposal.collection} has no full-text search, which the server refuses: {reason}"))
+        else:
             raise
-        reporter.note(f"This server has no {UNICODE} analyzer, so {STANDARD} is used, which cuts words at some marks.")
-        analyzers = {name: STANDARD if kind == UNICODE else kind for name, kind in proposal.analyzers.items()}
-        analyzer = analyzers.pop(proposal.words, STANDARD)
-        make_collection(client, msgspec.structs.replace(proposal, analyzer=analyzer, more_words=analyzers))
+
+
+def is_unfinished(client: Any, collection: str) -> bool:
+    """Return whether an import has created the collection, and has not yet indexed, loaded and filled it."""
+    if client.get_load_state(collection)["state"].name == "Loaded":
+        return False
+    is_own = client.describe_collection(collection)["description"] == DESCRIPTION
+    return bool(is_own and not int(client.get_collection_stats(collection)["row_count"]))
+
+
+def finish_collection(client: Any, schema: CollectionSchema, proposal: Proposal) -> None:
+    """Index and load a collection that `is_unfinished`."""
+    indexes = client.prepare_index_params()
+    for field in schema.vector_fields:
+        if not client.list_indexes(schema.name, field_name=field.name):
+            metric = proposal.fields[field.name].metric if field.name in proposal.fields else ""
+            index = _index_body(field.name, "BM25" if field.holds_terms else metric or metric_for(field.data_type))
+            indexes.add_index(index.field_name, index_type=index.index_type, metric_type=index.metric_type)
+    if indexes:
+        client.create_index(schema.name, indexes)
+    client.load_collection(schema.name)
+
+
+def _index_body(name: str, metric: str) -> b.IndexBody:
+    index_type = "SPARSE_INVERTED_INDEX" if metric == "BM25" else "AUTOINDEX"
+    return b.IndexBody(field_name=name, index_type=index_type, metric_type=metric)
 
 
 def make_collection(client: Any, proposal: Proposal) -> None:
@@ -110,7 +180,7 @@ def _send(client: Any, body: b.CreateCollectionBody) -> None:
     import pymilvus
 
     assert body.schema is not None
-    schema = client.create_schema(enable_dynamic_field=body.schema.enable_dynamic_field)
+    schema = client.create_schema(enable_dynamic_field=body.schema.enable_dynamic_field, description=DESCRIPTION)
     for field in body.schema.fields:
         name = type_of(field.data_type).name
         if name not in pymilvus.DataType.__members__:

@@ -40,6 +40,8 @@ class NoteKind(Enum):
     """The choice of an analyzer."""
     WARNING = auto()
     """Input is left out, stored values are lost, or a large download follows."""
+    SKIPPED_TABLES = auto()
+    """A warning that files which may hold rows of the table are left out."""
 
 
 class Note(str):

@@ -19,10 +19,20 @@ import pyarrow.compute as pc
 
 from elanus.base.errors import ElanusError
 from elanus.base.limits import FIELD_COUNT_MAX, JSON_BYTES_MAX
-from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice, measure_wordiness
+from elanus.exchange.analyzer_choice import (
+    ANALYZERS,
+    STANDARD,
+    are_hashes,
+    choose_analyzer,
+    describe_choice,
+    has_words_or_codes,
+    measure_wordiness,
+    should_fold_accents,
+)
 from elanus.exchange.client import NO_EXTRA_INPUTS
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.json_tables import list_names
+from elanus.exchange.model_choice import Model, parse_model, with_prompts_applied
 from elanus.exchange.notes import Advice, Note, NoteKind, Option, as_note, warning
 from elanus.exchange.table_detection import UNNAMED, RowFault
 from elanus.exchange.type_inference import KEY_NAME, ColumnSurvey, ColumnType, choose_spelling
@@ -30,7 +40,7 @@ from elanus.exchange.value_parsing import DateOrder, ParseConventions
 from elanus.functions.joined_text import holds_strings
 from elanus.model.schema import DYNAMIC_FIELD_NAME, EXTRA_INPUTS, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.names import FIRST_CHARACTER, KEYWORDS
+from elanus.rows.names import FIRST_CHARACTER, KEYWORDS, SYSTEM_FIELD_NAMES, name_fault
 
 TEXT_BYTES_MAX: Final = 65_535
 """Size limit of a VARCHAR value."""
@@ -95,8 +105,8 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     words: str = ""
     embed: str = ""
     analyzer: str = STANDARD
-    model: str = ""
-    """The local model for `embed`, if it is not `MODEL`. The prompts replace that model's own."""
+    model: Model = ""
+    """The model for `embed`, if it is not `MODEL`. The prompts replace that model's own."""
     ingestion_prompt: str = ""
     search_prompt: str = ""
     more_words: dict[str, str] = {}
@@ -105,6 +115,29 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """For an indexed text field, the other fields whose words count as its own."""
     extra_embed: tuple[str, ...] = ()
     """The fields whose strings are embedded before those of `embed`."""
+    fold_accents: bool = False
+    """Whether the analyzers remove the accents of Latin letters."""
+    dynamic: bool = False
+    """Whether there is a dynamic field even if no column goes into it."""
+
+    @property
+    def embedding_field(self) -> str:
+        """The name of the embedding function's output."""
+        return _free(EMBEDDED, self.fields)
+
+    @property
+    def has_vectors(self) -> bool:
+        """Whether there is a vector field besides those for full-text search. It may be the placeholder."""
+        return bool(self.embed) or any(field.data_type.is_vector for field in self.fields.values())
+
+    @property
+    def has_placeholder(self) -> bool:
+        """Whether it has the field `PLACEHOLDER`."""
+        return any(field.dim and name.rstrip("_") == PLACEHOLDER for name, field in self.fields.items())
+
+    def without_words(self) -> Proposal:
+        """Return the proposal without full-text search."""
+        return msgspec.structs.replace(self, words="", more_words={}, extra_words={})
 
     def term_parameters(self, name: str) -> dict[str, str]:
         """Return the parameters of the BM25 function that reads this text field."""
@@ -128,17 +161,18 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """The parameters of the embedding function."""
         prompts = {"ingestion_prompt": self.ingestion_prompt, "search_prompt": self.search_prompt}
         prompts = {name: prompt for name, prompt in prompts.items() if prompt}
-        return {
-            "provider": "local",
-            "model_name": self.model or MODEL,
-            **prompts,
-            **_list_extra_inputs(self.extra_embed),
-        }
+        model = self.model if isinstance(self.model, dict) else {"provider": "local", "model_name": self.model or MODEL}
+        return with_prompts_applied(model | prompts) | _list_extra_inputs(self.extra_embed)
 
     @property
     def spelling(self) -> ParseConventions:
         """The conventions for parsing numbers and dates."""
         return ParseConventions(self.decimal, self.dates)
+
+    @property
+    def key_name(self) -> str:
+        """The name of the primary key, or "" if the table has no column for it."""
+        return next((name for name, field in self.fields.items() if field.key and not field.auto), "")
 
     @property
     def key(self) -> tuple[str, FieldProposal]:
@@ -188,7 +222,7 @@ def convert_proposal(members: Mapping[str, Any]) -> Proposal:
     for name in found.extra_embed:
         if name not in found.fields or not found.fields[name].holds_strings or name == found.embed:
             raise ProposalError(f"extra_embed names {name}, which is not another field with text")
-    return found
+    return msgspec.structs.replace(found, model=parse_model(found.model))
 
 
 def fit_extra_words(proposal: Proposal, *, is_accepted: bool) -> tuple[Proposal, list[str]]:
@@ -219,8 +253,9 @@ def format_proposal(proposal: Proposal, examples: Mapping[str, Sequence[str]], n
     """Format the proposal as TOML, with example values of each field in comments."""
     lines = [f"# {_one_line(note)}" for note in notes]
     plain = {"collection": proposal.collection, "decimal": proposal.decimal, "dates": str(proposal.dates)}
-    roles = {"words": proposal.words, "analyzer": proposal.words and proposal.analyzer, "embed": proposal.embed}
-    optional = ("extra_embed", "extra_words", "more_words", "model", "ingestion_prompt", "search_prompt")
+    roles: dict[str, Any] = {"words": proposal.words, "analyzer": proposal.words and proposal.analyzer}
+    roles |= {"fold_accents": proposal.analyzers and proposal.fold_accents, "embed": proposal.embed}
+    optional = ("extra_embed", "extra_words", "more_words", "model", "ingestion_prompt", "search_prompt", "dynamic")
     roles |= {name: getattr(proposal, name) for name in optional}
     lines += [f"{name} = {_toml(value)}" for name, value in (plain | {k: v for k, v in roles.items() if v}).items()]
     lines += ["", "[fields]"]
@@ -340,6 +375,17 @@ class TextColumns(NamedTuple):
     extra_embed: tuple[str, ...] = ()
 
 
+class FieldChoices(NamedTuple):
+    """The user's choice of the key and of further vectors, and the front end's rules for a new collection."""
+
+    key: str | None = None
+    """A column, "" for automatic keys, or None for a column that has a key's name and unique values."""
+    vectors: tuple[str, ...] = ()
+    is_open: bool = False
+    """Whether later tables may have other columns and nulls. There is then full-text search beside vectors, too."""
+    has_default_words: bool = True
+
+
 def propose(
     collection: str,
     found: SurveyResult,
@@ -349,6 +395,7 @@ def propose(
     *,
     has_later_types: bool = True,
     metric: str = "",
+    layout: FieldChoices = FieldChoices(),  # noqa: B008 - it is immutable
 ) -> Proposal:
     """Propose a collection for these rows. Without `has_later_types`, it uses no type that needs Milvus 3.
 
@@ -357,63 +404,177 @@ def propose(
     Raises UnreadableError if a number or date is ambiguous, and ProposalError if one of `texts` is not a text
     column.
     """
+    is_literal = all(source.is_literal for source in sources)
     # A column with neither name nor values is blank space next to the table.
     columns = {name: one for name, one in found.columns.items() if one.count or not name.startswith(UNNAMED)}
     has_commas = all(source.has_commas for source in sources if source.is_text)
     spelling = choose_spelling(columns.values(), requested, has_commas=has_commas)
     kinds = {name: _kind(column.found(spelling), column, has_later_types) for name, column in columns.items()}
-    names = field_names(list(kinds))
+    names = {name: name for name in kinds} if is_literal else field_names(list(kinds))
     if DYNAMIC_FIELD_NAME in kinds and kinds[DYNAMIC_FIELD_NAME].data_type is DataType.JSON:
         names[DYNAMIC_FIELD_NAME] = DYNAMIC_FIELD_NAME
+    for column in (_find_column(choice, "be a vector", names) for choice in layout.vectors):
+        kinds[column] = _vector_kind(kinds[column], columns[column])
     fields = {names[name]: _field(name, names[name], one, found.columns[name]) for name, one in kinds.items()}
     for column, name in names.items():
-        if has_later_types and is_exported(sources, found.columns[column]):  # Its null vectors are no mistake.
-            fields[name] = msgspec.structs.replace(fields[name], nullable=found.columns[column].has_nulls)
+        if layout.is_open:
+            fields[name] = _open_field(name, fields[name], columns[column])
+        if has_later_types and is_exported(sources, columns[column]) and (fields[name].dim or not layout.is_open):
+            # An export's null vectors are no mistake.
+            fields[name] = msgspec.structs.replace(fields[name], nullable=columns[column].has_nulls)
     metric = metric or next((source.metric for source in sources if source.metric), "")
     fields = {name: msgspec.structs.replace(one, metric=metric) if one.dim else one for name, one in fields.items()}
-    key = next((names[name] for name in _key_order(kinds) if _is_key(kinds[name], found.columns[name])), "")
+    if layout.key is None:
+        key = next((name for name in _key_order(kinds) if _is_key(kinds[name], columns[name])), "")
+    else:
+        key = layout.key and _find_column(layout.key, "be the key", names)
     if key:
-        fields = {key: msgspec.structs.replace(fields[key], key=True), **{k: v for k, v in fields.items() if k != key}}
+        key_field = _key_field(names[key], fields.pop(names[key]), columns[key])
+        fields = {names[key]: key_field, **fields}
     else:
         fields = {_free("id", fields): FieldProposal("INT64", key=True, auto=True), **fields}
+    proposal = Proposal(collection, fields, spelling.decimal, spelling.dates, dynamic=layout.is_open)
+    proposal = _add_named_texts(proposal, texts, names)
+    vectors = {name.rstrip("_") for name, field in fields.items() if field.data_type.is_vector}
+    wants_words = layout.is_open or not (proposal.embed or vectors - {PLACEHOLDER})  # An export has the placeholder.
+    is_default = not proposal.words and layout.has_default_words and wants_words
+    if is_default:
+        proposal = _add_default_words(proposal, found, is_literal=is_literal, must_have=bool(texts.analyzer))
+    elif not (proposal.words or proposal.has_vectors):
+        proposal = _add_placeholder(proposal)
+    proposal = _add_analyzers(proposal, found, texts.analyzer)
+    proposal = _limit_fields(proposal, found, keeps_names=not any(source.is_text for source in sources))
+    if is_default and proposal.words:
+        extras = tuple(name for name in _list_searchable(proposal, found) if name != proposal.words)
+        proposal = msgspec.structs.replace(proposal, extra_words={proposal.words: extras} if extras else {})
+    return convert_proposal(msgspec.to_builtins(proposal))
+
+
+def _find_column(choice: str, purpose: str, names: Mapping[str, str]) -> str:
+    """Return the column that the user means by its own name or by its field's. `names` has each column's field."""
+    column = choice if choice in names else next((column for column, name in names.items() if name == choice), None)
+    if column is None:
+        raise ProposalError(f"there is no column {choice} to {purpose}; the columns are {list_names(list(names))}")
+    return column
+
+
+def _require_field_name(name: str, purpose: str) -> None:
+    """Raise ProposalError for a column that keeps a name which no field can have."""
+    if not _is_field_name(name):
+        raise ProposalError(f"the column {name!r} cannot {purpose}, since no field can have that name: rename it")
+
+
+def _is_field_name(name: str) -> bool:
+    return not name_fault("field", name) and name not in KEYWORDS | SYSTEM_FIELD_NAMES
+
+
+def _vector_kind(kind: ColumnType, column: ColumnSurvey) -> ColumnType:
+    if kind.data_type.is_vector:
+        return kind
+    if not column.usual_width:
+        raise ProposalError(f"the column {column.name} cannot be a vector, since it has no lists of several numbers")
+    return ColumnType(DataType.FLOAT_VECTOR, column.usual_width)
+
+
+def _open_field(name: str, field: FieldProposal, column: ColumnSurvey) -> FieldProposal:
+    """Return a field that takes nulls. A column whose name or type cannot be declared goes into the dynamic field."""
+    if field.data_type.is_vector:
+        _require_field_name(name, "be a vector")
+        return field
+    return msgspec.structs.replace(field, nullable=True, undeclared=not (column.count and _is_field_name(name)))
+
+
+def _key_field(name: str, field: FieldProposal, column: ColumnSurvey) -> FieldProposal:
+    """Raises ProposalError if the column's type is no key's. Its values are checked with the rows."""
+    _require_field_name(name, "be the key")
+    if field.data_type in (DataType.INT64, DataType.VARCHAR):
+        kind = field.data_type
+    elif column.types and field.data_type is DataType.DOUBLE and column.are_whole:
+        kind = DataType.INT64
+    elif not column.types:  # A file without types has only texts.
+        kind = DataType.VARCHAR
+    else:
+        refusal = f"the column {column.name} cannot be the key, since its values are not all integers or all strings"
+        raise ProposalError(Note(refusal, Advice("; name another with ", Option("key"))))
+    return FieldProposal(kind.name, source=field.source, key=True)
+
+
+def _require_values(proposal: Proposal, names: Collection[str]) -> Proposal:
+    required = {name: msgspec.structs.replace(proposal.fields[name], nullable=False) for name in names if name}
+    return msgspec.structs.replace(proposal, fields=proposal.fields | required)
+
+
+def _add_named_texts(proposal: Proposal, texts: TextColumns, names: Mapping[str, str]) -> Proposal:
+    """Add the columns that the user wants embedded or indexed. `names` has the field of each column."""
     embedded, extra_embed = "", tuple[str, ...]()
     if texts.embed:
-        embedded, extra_embed = _input_fields((*texts.extra_embed, texts.embed), "embed", names, fields)
+        embedded, extra_embed = _input_fields((*texts.extra_embed, texts.embed), "embed", names, proposal.fields)
     indexed: dict[str, tuple[str, ...]] = {}
     for choice in filter(None, (texts.words, *texts.more_words)):
-        main, extras = _input_fields((choice,), "index for full-text search", names, fields)
+        main, extras = _input_fields((choice,), "index for full-text search", names, proposal.fields)
         indexed[main] = tuple(dict.fromkeys((*indexed.get(main, ()), *extras)))
     words, *more_words = indexed or [""]
-    is_default = not embedded and not words and not any(field.data_type.is_vector for field in fields.values())
-    if is_default:
-        words = _choose_text_field(columns, names, fields)
-        if not words:
-            fields[_free(PLACEHOLDER, fields)] = FieldProposal("FLOAT_VECTOR", dim=2)
-    for name in filter(None, (embedded, words, *more_words)):
-        fields[name] = msgspec.structs.replace(fields[name], nullable=False)
-    if texts.analyzer and not words:
-        raise ProposalError(
-            Note(Option("analyzer"), " is for full-text search: name its column with ", Option("words"))
-        )
-    samples = {names[name]: column.sample for name, column in columns.items()}
-    analyzers = {name: texts.analyzer or choose_analyzer(samples[name]) for name in (words, *more_words) if name}
-    analyzer = analyzers.pop(words, STANDARD)
-    proposal = Proposal(
-        collection,
-        fields,
-        spelling.decimal,
-        spelling.dates,
-        words,
-        embedded,
-        analyzer,
-        more_words=analyzers,
+    return msgspec.structs.replace(
+        _require_values(proposal, (embedded, *indexed)),
+        words=words,
+        embed=embedded,
+        more_words=dict.fromkeys(more_words, STANDARD),
         extra_words={main: extras for main, extras in indexed.items() if extras},
         extra_embed=extra_embed,
     )
-    proposal = _limit_fields(proposal, found, keeps_names=not any(source.is_text for source in sources))
-    if is_default and words and (extras := _choose_extra_words(proposal, found)):
-        proposal = msgspec.structs.replace(proposal, extra_words={words: extras})
-    return convert_proposal(msgspec.to_builtins(proposal))
+
+
+def _add_placeholder(proposal: Proposal) -> Proposal:
+    placeholder = {_free(PLACEHOLDER, proposal.fields): FieldProposal("FLOAT_VECTOR", dim=2)}
+    return msgspec.structs.replace(proposal, fields=proposal.fields | placeholder)
+
+
+def _add_default_words(proposal: Proposal, found: SurveyResult, *, is_literal: bool, must_have: bool) -> Proposal:
+    """Choose the main text field, if there is one. Unless it `must_have` one, that is no column of hashes.
+
+    A table of short values is a table first: it keeps its nulls, and has a vector field without its full-text search.
+    """
+    surveys = _surveys(proposal, found)
+    declared = {name: surveys[name] for name, field in proposal.fields.items() if field.holds_strings}
+    strings = {name: column for name, column in declared.items() if proposal.fields[name].data_type.is_string}
+    others = {name: column for name, column in strings.items() if not proposal.fields[name].key}
+    typed = {name: column for name, column in others.items() if not are_hashes(column.sample)}
+    if main := proposal.embed or _choose_text_field(typed):
+        # Missing values of a file become empty strings. Those in memory are never changed.
+        is_required = not (is_literal and strings[main].has_nulls) and not proposal.has_placeholder
+        return msgspec.structs.replace(_require_values(proposal, [main] * is_required), words=main)
+    searchable = _list_searchable(proposal, found)
+    short = [
+        name
+        for name in (strings if proposal.has_placeholder or not proposal.has_vectors else others)
+        if name in searchable
+    ]
+    main = max(short, key=lambda name: (name in others, measure_wordiness(strings[name].sample)), default="")
+    if not main and must_have:
+        main = _choose_text_field(others)
+    return msgspec.structs.replace(proposal if proposal.has_vectors else _add_placeholder(proposal), words=main)
+
+
+def _add_analyzers(proposal: Proposal, found: SurveyResult, named: str) -> Proposal:
+    """Give each indexed field the `named` analyzer, or else one that suits its texts."""
+    if named and not proposal.words:
+        raise ProposalError(
+            Note(Option("analyzer"), " is for full-text search: name its column with ", Option("words"))
+        )
+    surveys = _surveys(proposal, found)
+    analyzers = {name: named or choose_analyzer(surveys[name].sample) for name in proposal.analyzers}
+    folds_accents = (
+        bool(analyzers) and not named and all(should_fold_accents(surveys[name].sample) for name in analyzers)
+    )
+    analyzer = analyzers.pop(proposal.words, STANDARD)
+    return msgspec.structs.replace(proposal, analyzer=analyzer, more_words=analyzers, fold_accents=folds_accents)
+
+
+def sample_embedded(proposal: Proposal, found: SurveyResult) -> list[str]:
+    """Return some of the strings that are embedded."""
+    surveys = _surveys(proposal, found)
+    names = (*proposal.extra_embed, proposal.embed)
+    return [text for name in names for text in _sample_strings(proposal.fields[name], surveys[name])]
 
 
 def _field_count(proposal: Proposal) -> int:
@@ -433,8 +594,8 @@ def _limit_fields(proposal: Proposal, found: SurveyResult, *, keeps_names: bool)
         for name, field in reversed(proposal.fields.items())
         if not (field.key or field.undeclared or field.data_type.is_vector or name in inputs)
     ]
-    movable.sort(key=lambda name: surveys[name].longest > _DYNAMIC_VALUE_BYTES)
-    moved = movable[: max(0, _field_count(proposal) - FIELD_COUNT_MAX)]
+    movable.sort(key=lambda name: surveys[name].needs_field or surveys[name].longest > _DYNAMIC_VALUE_BYTES)
+    moved = movable[: max(0, _field_count(proposal) - len(_dynamic_columns(proposal)) - FIELD_COUNT_MAX)]
     fields = {}
     for name, field in proposal.fields.items():
         if name in moved:
@@ -555,7 +716,7 @@ def notes_on(
         if column is None:
             if name.rstrip("_") == PLACEHOLDER:
                 note = f"{name} is a placeholder of zeros, because a collection must have a vector field"
-                if any(other.data_type.is_string for other in proposal.fields.values()):
+                if not proposal.words and any(other.data_type.is_string for other in proposal.fields.values()):
                     note = Note(
                         note,
                         Advice("; ", Option("words"), " or ", Option("embed"), " makes a new collection searchable"),
@@ -643,7 +804,7 @@ def _input_fields(
     choices: Sequence[str], purpose: str, names: Mapping[str, str], fields: Mapping[str, FieldProposal]
 ) -> tuple[str, tuple[str, ...]]:
     """Return the main and the extra input fields for these lists of columns. `names` has the field of each column."""
-    *extra_columns, main_column = (column for choice in choices for column in _split_columns(choice, {*names, *fields}))
+    *extra_columns, main_column = (column for choice in choices for column in split_columns(choice, {*names, *fields}))
     with_strings = [name for name, field in fields.items() if field.holds_strings]
     for column in extra_columns:
         if names.get(column, column) not in with_strings:
@@ -655,7 +816,7 @@ def _input_fields(
     return main, tuple(dict.fromkeys(name for name in extras if name != main))
 
 
-def _split_columns(choice: str, known: Collection[str]) -> Iterator[str]:
+def split_columns(choice: str, known: Collection[str]) -> Iterator[str]:
     """Yield the names in a list with commas. The longest known name matches first, since it may have commas itself."""
     parts = choice.split(",")
     while parts:
@@ -668,24 +829,30 @@ def _split_columns(choice: str, known: Collection[str]) -> Iterator[str]:
         del parts[:count]
 
 
-def _choose_extra_words(proposal: Proposal, found: SurveyResult) -> tuple[str, ...]:
-    """Return the fields besides the key and `words` that have a word outside URLs."""
+def _list_searchable(proposal: Proposal, found: SurveyResult) -> list[str]:
+    """Return the fields that have words or codes, and not just URLs, UUIDs or hashes."""
     chosen = []
     for name, column in _surveys(proposal, found).items():
-        field, texts = proposal.fields[name], column.sample
-        if not field.holds_strings or field.key or name == proposal.words:
-            continue
-        if not field.data_type.is_string:
-            texts = [string for text in texts for string, colon in _JSON_STRING.findall(text) if not colon]
-        if measure_wordiness(texts).distinct_count:
+        field = proposal.fields[name]
+        strings = _sample_strings(field, column) if field.holds_strings else []
+        is_mixed = field.data_type is DataType.JSON
+        if has_words_or_codes(strings) and (is_mixed or not are_hashes(strings)):
             chosen.append(name)
-    return tuple(chosen)
+    return chosen
+
+
+def _sample_strings(field: FieldProposal, column: ColumnSurvey) -> list[str]:
+    if field.data_type.is_string:
+        return column.sample
+    return [string for text in column.sample for string, colon in _JSON_STRING.findall(text) if not colon]
 
 
 def _text_field(column: str, purpose: str, names: Mapping[str, str], fields: Mapping[str, FieldProposal]) -> str:
     name = names.get(column, column)
-    if name not in fields or not fields[name].data_type.is_string:
-        texts = [one for one, field in fields.items() if field.data_type.is_string]
+    if name in fields:
+        _require_field_name(name, "be searched")
+    if name not in fields or not fields[name].data_type.is_string or fields[name].undeclared:
+        texts = [one for one, field in fields.items() if field.data_type.is_string and not field.undeclared]
         message = f"there is no text column {column} to {purpose}; text columns: {', '.join(texts) or 'none'}"
         if texts and name in fields and fields[name].holds_strings:
             message += f". A list or JSON column can come before one of them, as in {name},{texts[0]}"
@@ -693,18 +860,11 @@ def _text_field(column: str, purpose: str, names: Mapping[str, str], fields: Map
     return name
 
 
-def _choose_text_field(
-    columns: Mapping[str, ColumnSurvey], names: Mapping[str, str], fields: Mapping[str, FieldProposal]
-) -> str:
-    """Return the text field with the most to search for, or "" if none is long enough.
+def _choose_text_field(texts: Mapping[str, ColumnSurvey]) -> str:
+    """Return the one of these text fields that has the most to search for, or "" if none is long enough.
 
     A short column is chosen only if it has phrases, and the long ones have no words at all.
     """
-    texts = {
-        names[name]: column
-        for name, column in columns.items()
-        if fields[names[name]].data_type.is_string and not fields[names[name]].key
-    }
     mean_bytes = {name: column.text_bytes / max(1, column.text_count) for name, column in texts.items()}
     wordiness = {name: measure_wordiness(column.sample) for name, column in texts.items()}
     candidates = [name for name in texts if mean_bytes[name] >= _WORDY_BYTES]
@@ -738,20 +898,9 @@ def adapt_proposal(
                 changes = {"source": source, "key": False, "nullable": True, "undeclared": True}
                 fields[called] = msgspec.structs.replace(guess, **changes)
             continue
-        limits = {"max_length": field.max_length, "max_capacity": field.max_capacity}
         is_generated = (field.is_function_output or field.auto_id) and field.name not in supplied
         if not guess.auto and not is_generated:
-            fields[field.name] = FieldProposal(
-                field.data_type.name,
-                source=column if column != field.name else "",
-                key=field.is_primary,
-                nullable=field.nullable or field.default is not None or field.holds_embeddings,
-                dim=field.dimension,
-                element=field.element_type.name if field.data_type is DataType.ARRAY else "",
-                element_nullable=field.element_nullable,
-            )
-            changed = {name: value for name, value in limits.items() if value != getattr(guess, name)}
-            fields[field.name] = msgspec.structs.replace(fields[field.name], **changed)
+            fields[field.name] = describe_field(field, column)
     return msgspec.structs.replace(
         guessed,
         collection=schema.name,
@@ -761,6 +910,22 @@ def adapt_proposal(
         embed="",
         extra_words={},
         extra_embed=(),
+        dynamic=False,
+    )
+
+
+def describe_field(field: FieldSchema, column: str) -> FieldProposal:
+    """Return the proposal that fills an existing field from a column."""
+    return FieldProposal(
+        field.data_type.name,
+        source=column if column != field.name else "",
+        key=field.is_primary,
+        nullable=field.nullable or field.default is not None or field.holds_embeddings,
+        dim=field.dimension,
+        element=field.element_type.name if field.data_type is DataType.ARRAY else "",
+        element_nullable=field.element_nullable,
+        max_length=field.max_length,
+        max_capacity=field.max_capacity,
     )
 
 

@@ -410,6 +410,11 @@ def _lowest_key(key: FieldSchema) -> int | str:
     return "" if key.data_type.is_string else -(2**63)
 
 
+def decode_page(reply: bytes) -> tuple[IncomingField, ...]:
+    """Return the columns of the reply to a query."""
+    return _page(reply).fields
+
+
 def _page(reply: bytes) -> _Page:
     found = reader.entries(reply, 0, len(reply))
     fields = [

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
-from typing import Any
+import re
+from collections.abc import Iterator
+from typing import Any, Final
 
-from elanus.exchange.analyzer_choice import ANALYZERS
+from elanus.exchange.analyzer_choice import analyzer_parameters
+from elanus.exchange.client import MilvusServer
+from elanus.exchange.model_choice import ADDRESS_PARAMETERS, Model, find_address, with_prompts_applied
 from elanus.exchange.notes import Note, Option
-from elanus.exchange.proposal import Proposal
-from elanus.functions.parameters import lowercase_keys
+from elanus.exchange.proposal import PLACEHOLDER, Proposal
+from elanus.functions.parameters import BOOLEANS, lowercase_keys
+from elanus.model import prompts
 from elanus.model.schema import ANALYZER_PARAMS, CollectionSchema, FunctionSchema
 from elanus.model.types import FunctionType
+
+_COMMIT: Final = re.compile(r"[0-9a-f]{40,}")
 
 
 def list_functions(schema: CollectionSchema, function_type: FunctionType) -> list[FunctionSchema]:
@@ -22,8 +28,9 @@ def list_functions(schema: CollectionSchema, function_type: FunctionType) -> lis
 def find_missing_fields(schema: CollectionSchema, proposal: Proposal) -> list[str]:
     """Return the fields that the collection does not generate, and for which the table has no column."""
     generated = {name for function in schema.functions for name in function.output_field_names}
-    names = (field.name for field in schema.fields if not field.is_dynamic)
-    return [name for name in names if name not in generated and name not in proposal.fields]
+    filled = {name for name, field in proposal.fields.items() if not field.auto}
+    names = (field.name for field in schema.fields if not (field.is_dynamic or field.auto_id))
+    return [name for name in names if name not in generated | filled and name.rstrip("_") != PLACEHOLDER]
 
 
 def compare_embedded(schema: CollectionSchema, proposal: Proposal) -> Iterator[str]:
@@ -32,9 +39,11 @@ def compare_embedded(schema: CollectionSchema, proposal: Proposal) -> Iterator[s
     return _compare_inputs("embed", list_functions(schema, FunctionType.TEXT_EMBEDDING), proposed)
 
 
-def compare_indexed(schema: CollectionSchema, proposal: Proposal) -> Iterator[str]:
+def compare_indexed(client: Any, schema: CollectionSchema, proposal: Proposal) -> Iterator[str]:
     """Yield what the collection has instead, unless its full-text search reads the proposed columns."""
-    proposed = [(*proposal.extra_words.get(name, ()), name) for name in proposal.analyzers]
+    # A server without extra inputs has indexed the main column alone.
+    extras = proposal.extra_words if proposal.extra_words and MilvusServer(client).accepts_extra_inputs() else {}
+    proposed = [(*extras.get(name, ()), name) for name in proposal.analyzers]
     return _compare_inputs("words", list_functions(schema, FunctionType.BM25), proposed)
 
 
@@ -45,11 +54,40 @@ def _compare_inputs(option: str, functions: list[FunctionSchema], proposed: list
         yield Note(*spelled) if existing else Note("no ", Option(option))
 
 
-def compare_model(function: FunctionSchema, wanted: Mapping[str, str]) -> Iterator[str]:
-    """Yield what an embedding function has instead, unless it has the wanted model."""
-    model = lowercase_keys(function.params).get("model_name", "")
-    if model.lower() != wanted["model_name"].lower():
-        yield f"the model {model}"
+def compare_models(schema: CollectionSchema, model: Model) -> Iterator[str]:
+    """Like `compare_model`, for each of the collection's embedding functions."""
+    functions = list_functions(schema, FunctionType.TEXT_EMBEDDING)
+    if not functions:
+        yield "no model"
+    for function in functions:
+        yield from compare_model(schema, function, model)
+
+
+def compare_model(schema: CollectionSchema, function: FunctionSchema, model: Model) -> Iterator[str]:
+    """Yield what an embedding function has instead of each parameter that the user has given."""
+    wanted = with_prompts_applied(model) if isinstance(model, dict) else {"model_name": model}
+    stored = lowercase_keys(function.params)
+    address = next(filter(None, map(stored.get, ADDRESS_PARAMETERS)), "")
+    vector = schema.field(function.output_field_names[0])
+    assert vector is not None
+    stored |= dict.fromkeys(ADDRESS_PARAMETERS, address)
+    stored |= {"dim": str(vector.dimension), prompts.APPLY: str(prompts.are_applied(stored))}
+    for name, value in wanted.items():
+        # A function records the commit that a branch or a tag stood for.
+        is_branch = name == "revision" and not _COMMIT.fullmatch(value) and bool(stored.get(name))
+        if is_branch or _normalize(name, value) == _normalize(name, stored.get(name, "")):
+            continue
+        shown = find_address(stored) if name in ADDRESS_PARAMETERS else stored.get(name, "")
+        if name == "model_name":
+            yield f"the model {shown}"
+        else:
+            yield f"a model with {name} = {shown!r}" if shown else f"a model without {name}"
+
+
+def _normalize(name: str, value: str) -> str | bool:
+    if name in ("provider", "model_name"):
+        return value.lower()
+    return value.rstrip("/") if name in ADDRESS_PARAMETERS else BOOLEANS.get(value, value)
 
 
 def compare_analyzer(schema: CollectionSchema, analyzer: str, field_name: str = "") -> Iterator[str]:
@@ -62,7 +100,9 @@ def compare_analyzer(schema: CollectionSchema, analyzer: str, field_name: str = 
     stored = [
         json.loads(field.type_params.get(ANALYZER_PARAMS) or "{}") for field in schema.fields if field.name in names
     ]
-    if not stored or any(parameters != ANALYZERS[analyzer] for parameters in stored):
+    # The import may have chosen this analyzer itself, and then folded accents.
+    forms = [analyzer_parameters(analyzer, folds_accents=folds_accents) for folds_accents in (False, True)]
+    if not stored or any(parameters not in forms for parameters in stored):
         yield "another analyzer"
 
 

@@ -8,14 +8,14 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
 from elanus.exchange.array_files import npy_shape
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.json_tables import list_names
-from elanus.exchange.notes import warning
+from elanus.exchange.notes import Note, NoteKind
 from elanus.exchange.table_formats import describe_refusal, refuse_table_format
 from elanus.rows.hive_partitions import find_text_columns, parse_directories
 from elanus.rows.table_listing import (
@@ -28,6 +28,9 @@ from elanus.rows.table_listing import (
     is_hidden,
     may_hold_log,
 )
+
+_BROKEN: Final = "broken links or special files"
+_REPEATED: Final = "read under another name"
 
 
 class Shard(NamedTuple):
@@ -57,10 +60,17 @@ def find_shards(directory: str, extensions: Sequence[str]) -> tuple[list[Shard],
     skipped |= {reason: table.left_out.get(reason, []) for reason in (Omission.HIDDEN, Omission.EMPTY)}
     others = [*table.other_formats, *table.unreadable, *table.left_out.get(Omission.DOCUMENT, ())]
     skipped[f"not .{table.format} files"] = sorted(others)
+
+    def may_be_table(path: str) -> bool:
+        name = path.rpartition("/")[2]
+        return path in table.other_formats or path in table.unreadable or bool(_find_format(extensions, name))
+
     notes = [f"read as one table: {list_names(table.paths)}"]
     for reason, names in skipped.items():
+        may_hold_rows = reason == _BROKEN or (reason != _REPEATED and any(map(may_be_table, names)))
+        kind = NoteKind.SKIPPED_TABLES if may_hold_rows else NoteKind.WARNING
         if names:
-            notes.append(warning(f"left out, because they are {reason}: {list_names(names)}"))
+            notes.append(Note(f"left out, because they are {reason}: {list_names(names)}", kind=kind))
     files = list(map(Path, table.paths))
     siblings: dict[Path, list[Path]] = {}
     for file in files:
@@ -142,9 +152,9 @@ def _reason_to_skip(path: Path, relative: str, visited: set[Path]) -> str:
     if is_hidden(relative) and path.is_dir() and (path.is_symlink() or not may_hold_log(f"{relative}/")):
         return "hidden directories"
     if not path.is_dir() and not path.is_file():
-        return "broken links or special files"
+        return _BROKEN
     if path.resolve() in visited:
-        return "read under another name"
+        return _REPEATED
     if path.is_symlink() and path.resolve() in path.parent.resolve().parents:
         return "links to a directory above them"
     return ""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import Enum
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -18,17 +19,15 @@ from elanus.exchange.export_origin import matching_embeddings
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.notes import Advice, Note, Option, warning
 from elanus.exchange.proposal import SurveyResult, is_exported
+from elanus.exchange.stored_rows import StoredRows
 from elanus.exchange.stored_state import embedding_functions
 from elanus.exchange.type_inference import ColumnSurvey
 from elanus.model.errors import BadParameterError
 from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, SUPPLIED_OUTPUTS_PROPERTY, is_enabled
-from elanus.model.requests import ALL_PARTITIONS_PARAMETER
 from elanus.model.schema import CollectionSchema
-from elanus.model.types import ConsistencyLevel
 from elanus.wire.proto.messages import messages
 from elanus.wire.proto.own_options import KEEP_KEYS, KEEP_OUTPUTS, ON
 
-KEYS_PER_QUERY_MAX: Final = 10_000
 _CHOICE: Final = Advice(
     ". Pass ",
     Option("keep_keys"),
@@ -105,7 +104,10 @@ class SupplyPlanner:
         self._client = client
         self._schema = schema
         self._row_security = row_security
-        self._properties = client.describe_collection(schema.name).get("properties", {})
+
+    @cached_property
+    def _properties(self) -> Mapping[str, str]:
+        return dict(self._client.describe_collection(self._schema.name).get("properties", {}))
 
     def plan(
         self,
@@ -166,7 +168,7 @@ class SupplyPlanner:
         """Return a note on the stored rows that have these keys. They may be unrelated rows of a copied store."""
         advice = Advice("; ", Option("new_keys"), " adds all rows with new keys instead")
         try:
-            count = sum(self._count_stored_rows(key_arrays)) if self._has_rows() else 0
+            count = sum(self._count_stored_rows(key_arrays))
         except call_errors() as error:
             return Note(f"the stored rows that are replaced cannot be counted ({describe_error(error)})", advice)
         replaced = f"the import replaces {count:,} stored {'row' if count == 1 else 'rows'} with the same automatic key"
@@ -174,27 +176,7 @@ class SupplyPlanner:
 
     def _count_stored_rows(self, key_arrays: Iterable[pa.Array]) -> Iterator[int]:
         """Yield for each batch of the keys how many rows have one."""
-        name, filter_ = self._schema.name, f"{self._schema.primary.name} in {{keys}}"
-        options = {option: value for option, value in self._row_security.items() if value}
-        for keys in key_arrays:
-            for start in range(0, len(keys), KEYS_PER_QUERY_MAX):
-                templates = {"keys": keys.slice(start, KEYS_PER_QUERY_MAX).to_pylist()}
-                (row,) = self._client.query(
-                    name, filter_, ["count(*)"], filter_params=templates, consistency_level="Strong", **options
-                )
-                yield row["count(*)"]
-
-    def _has_rows(self) -> bool:
-        """Raises the server's refusal if a partition is not loaded, which a plain query would take for empty."""
-        request = messages().QueryRequest(
-            collection_name=self._schema.name,
-            output_fields=["count(*)"],
-            consistency_level=int(ConsistencyLevel.STRONG),
-            **self._row_security,
-        )
-        request.query_params.add(key=ALL_PARTITIONS_PARAMETER, value="True")
-        reply = MilvusServer(self._client).call("Query", request.SerializeToString())
-        return bool(messages().methods["Query"].response.FromString(reply).fields_data[0].scalars.long_data.data[0])
+        return map(StoredRows(self._client, self._schema, self._row_security).count, key_arrays)
 
     def _probe(self, options: Sequence[str], method: str) -> Support:
         try:
@@ -203,6 +185,13 @@ class SupplyPlanner:
             if self._is_dry_run:  # It also works on a server that refuses all writes now.
                 return Support.GRANTED
             raise
+
+    def plan_kept_vectors(self, options: Sequence[str]) -> tuple[str, ...] | None:
+        """Return the options of an upsert that brings stored embeddings along, or None if the server takes none."""
+        if is_enabled(self._properties, SUPPLIED_OUTPUTS_PROPERTY):
+            return tuple(options)
+        with_outputs = (*options, KEEP_OUTPUTS)
+        return with_outputs if self._probe(with_outputs, "Upsert") is Support.GRANTED else None
 
     def _plan_keys(self, *, is_required: bool) -> SuppliedFields:
         names = frozenset({self._schema.primary.name})

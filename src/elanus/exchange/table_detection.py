@@ -37,7 +37,10 @@ class Block(NamedTuple):
 
 
 class RowFault(NamedTuple):
-    """A row that cannot be imported. `column` is empty if the whole row is wrong; `cells` are its original values."""
+    """A row that cannot be imported. `column` is empty if the whole row is wrong; `cells` are its original values.
+
+    A table in memory has no `file`, and its `line` is the row's position, from 0.
+    """
 
     file: str
     line: int
@@ -47,7 +50,8 @@ class RowFault(NamedTuple):
 
     def __str__(self) -> str:
         where = f", column {self.column}" if self.column else ""
-        return f"{self.file}, line {self.line}{where}: {self.problem}"
+        row = f"{self.file}, line {self.line}" if self.file else f"row {self.line}"
+        return f"{row}{where}: {self.problem}"
 
 
 class TableChunk(NamedTuple):
@@ -60,6 +64,8 @@ class TableChunk(NamedTuple):
     """The cells are as `elanus export` wrote them: not trimmed, and an empty string is not null."""
     unsupported: Mapping[str, str] = {}
     """The columns that no field type can hold, each with the reason. They are not in `columns`."""
+    is_literal: bool = False
+    """The values are from memory, in the types of `memory_tables`, and are never parsed."""
 
 
 class Layout(NamedTuple):

@@ -8,13 +8,19 @@ from dataclasses import dataclass, field
 import msgspec
 import pyarrow as pa
 
+from elanus.exchange import model_choice
 from elanus.exchange import proposal as proposals
+from elanus.exchange.analyzer_choice import is_foreign
 from elanus.exchange.file_readers import TableSource
-from elanus.exchange.importing import RowCheck, check_rows, fitted_batches
-from elanus.exchange.notes import Note, Option
-from elanus.exchange.proposal import Proposal, ProposalError, SurveyResult, TextColumns
+from elanus.exchange.importing import OnFaults, RowCheck, check_rows, fitted_batches
+from elanus.exchange.model_choice import Model, describe_destination, describe_multilingual
+from elanus.exchange.new_collection import Guesses
+from elanus.exchange.notes import Note, Option, warning
+from elanus.exchange.proposal import FieldChoices, Proposal, ProposalError, SurveyResult, TextColumns
 from elanus.exchange.reporter import Progress
+from elanus.exchange.stored_state import embedding_functions
 from elanus.exchange.supplied_fields import SuppliedFields
+from elanus.exchange.table_keys import TableKeys
 from elanus.exchange.target import TargetFacts
 from elanus.model.schema import CollectionSchema
 from elanus.wire.proto.own_options import KEEP_KEYS
@@ -27,11 +33,17 @@ class TableChoices:
     declared: Proposal | None = None
     """A whole proposal, which replaces the inferred one."""
     texts: TextColumns = field(default_factory=TextColumns)
-    model: str = ""
+    layout: FieldChoices = field(default_factory=FieldChoices)
+    model: Model = ""
     metric: str = ""
     spelling: tuple[str, ...] = ()
     """The decimal mark and the order of dates."""
     has_later_types: bool = True
+
+    @property
+    def guesses(self) -> Guesses:
+        """What a new collection does without if the server refuses it."""
+        return Guesses(analyzer=not self.texts.analyzer, words=self.declared is None and not self.texts.words)
 
 
 @dataclass(frozen=True)
@@ -40,6 +52,8 @@ class Table:
 
     sources: Sequence[TableSource]
     found: SurveyResult
+    named_files: Collection[str] = ()
+    """The paths that the user has named. Unlike a directory's shards, each of them is expected to have rows."""
 
     def propose(self, collection: str, choices: TableChoices) -> Proposal:
         """Return the proposal for a new collection. Raises ProposalError or UnreadableError."""
@@ -51,8 +65,12 @@ class Table:
             choices.texts,
             has_later_types=choices.has_later_types,
             metric=choices.metric,
+            layout=choices.layout,
         )
         if not choices.model:
+            may_choose = proposal.embed and choices.declared is None
+            if may_choose and is_foreign(proposals.sample_embedded(proposal, self.found)):
+                return msgspec.structs.replace(proposal, model=model_choice.MULTILINGUAL_MODEL)
             return proposal
         if not proposal.embed:
             raise ProposalError(Note(Option("model"), " is for embedding: name its column with ", Option("embed")))
@@ -63,10 +81,7 @@ class Table:
     ) -> Proposal:
         """Adapt a proposal to the existing collection, taking the `supplied` fields from the table."""
         is_of_programs = choices.declared is None and not any(source.is_text for source in self.sources)
-        adapted = proposals.adapt_proposal(schema, proposal, keeps_names=is_of_programs, supplied=supplied)
-        if choices.texts.embed:  # A repeated import finds the same rows without a text.
-            return msgspec.structs.replace(adapted, embed=proposal.embed, extra_embed=proposal.extra_embed)
-        return adapted
+        return proposals.adapt_proposal(schema, proposal, keeps_names=is_of_programs, supplied=supplied)
 
     def read_keys(self, proposal: Proposal, choices: TableChoices, schema: CollectionSchema) -> Iterator[pa.Array]:
         """Yield the values of the existing collection's key, if the table has it, even if the keys are automatic."""
@@ -87,11 +102,11 @@ class TablePlan:
         facts: TargetFacts,
         supplied: SuppliedFields = SuppliedFields(),  # noqa: B008 - it is immutable
     ) -> None:
-        self.table, self.schema, self.supplied = table, facts.schema, supplied
-        self._is_inferred = facts.schema is None and choices.declared is None
-        self.proposal, server_notes = proposals.fit_extra_words(proposal, is_accepted=facts.accepts_extra_inputs)
-        if self.schema is not None:
-            self.proposal, server_notes = table.adapt(self.proposal, choices, self.schema, supplied.names), []
+        self.table, self.schema, self.supplied, self._choices = table, facts.schema, supplied, choices
+        if self.schema is None:
+            self.proposal, more_notes = self._fit_to_server(proposal, facts)
+        else:
+            self.proposal, more_notes = self._fit_to_collection(proposal, self.schema)
         proposals.require_columns(self.proposal, table.found, self.schema)
         self.notes = proposals.notes_on(
             self.proposal,
@@ -101,27 +116,55 @@ class TablePlan:
             schema=self.schema,
             can_replace=self.replaces_rows,
         )
-        self.notes += [*supplied.notes, *server_notes]
+        self.notes += [*supplied.notes, *filter(None, more_notes)]
+        self.keys = TableKeys(self.proposal)
+        """Filled by `check`, unless the first reading has proved that they are distinct."""
 
-    @property
-    def key_name(self) -> str:
-        """The name of the key, or "" if the table has none."""
-        return next((name for name, field in self.proposal.fields.items() if field.key and not field.auto), "")
+    def _fit_to_server(self, proposal: Proposal, facts: TargetFacts) -> tuple[Proposal, list[str]]:
+        notes: list[str] = []
+        if proposal.words and proposal.has_placeholder and self._choices.guesses.words and not facts.is_elanus:
+            proposal = proposal.without_words()  # Not every Milvus has BM25, or takes nulls in its input.
+        if self.is_model_guessed(proposal):
+            notes.append(describe_multilingual(proposal.collection))
+        if proposal.embed:
+            notes.append(describe_destination(proposal.model_parameters))
+        proposal, left_out = proposals.fit_extra_words(proposal, is_accepted=facts.accepts_extra_inputs)
+        return proposal, notes + left_out
+
+    def _fit_to_collection(self, proposal: Proposal, schema: CollectionSchema) -> tuple[Proposal, list[str]]:
+        adapted = self.table.adapt(proposal, self._choices, schema, self.supplied.names)
+        if self.is_model_guessed(proposal):
+            adapted = msgspec.structs.replace(adapted, model="")
+        functions = [one for name, one in embedding_functions(schema).items() if name not in self.supplied.names]
+        defaults = {field.name for field in schema.fields if field.default is not None}
+        for *extras, main in (function.source_names for function in functions[:1]):
+            if main in adapted.fields and defaults.isdisjoint((*extras, main)):  # A row without a text is invalid.
+                present = tuple(name for name in extras if name in adapted.fields)
+                adapted = msgspec.structs.replace(adapted, embed=main, extra_embed=present)
+        return adapted, [describe_destination(function.params) for function in functions]
+
+    def is_model_guessed(self, proposal: Proposal) -> bool:
+        """Return whether the import has chosen the proposal's model for its language."""
+        return bool(proposal.model) and not self._choices.model and self._choices.declared is None
 
     @property
     def replaces_rows(self) -> bool:
         """Whether stored rows can be replaced. Without the option, an upsert would give them new automatic keys."""
-        if self.schema is None or not self.key_name:
+        if self.schema is None or not self.proposal.key_name:
             return False
         return not self.schema.primary.auto_id or KEEP_KEYS in self.supplied.options
 
-    @property
-    def is_proved(self) -> bool:
-        """Whether the first reading has shown that every row is valid."""
-        return self._is_inferred and proposals.has_proved(self.table.found, self.proposal, self.table.sources)
+    def check(self, progress: Progress, on_faults: OnFaults = lambda _: None) -> RowCheck:
+        """Find the invalid rows and the `keys`. `on_faults` receives the former, and may raise."""
+        found, sources = self.table.found, self.table.sources
+        is_inferred = self.schema is None and self._choices.declared is None and self._choices.layout == FieldChoices()
+        if is_inferred and proposals.has_proved(found, self.proposal, sources):
+            return RowCheck(found.row_count)
+        return check_rows(sources, self.proposal, progress, self.keys.add, on_faults)
 
-    def check(self, progress: Progress) -> RowCheck:
-        """Find the invalid rows."""
-        if self.is_proved:
-            return RowCheck(self.table.found.row_count)
-        return check_rows(self.table.sources, self.proposal, progress)
+    def describe_repeats(self, *, is_upsert: bool) -> list[str]:
+        """Return a warning if `check` has found repeated keys."""
+        if not self.keys.repeated_count:
+            return []
+        outcome = "only the last row of each key is kept" if is_upsert else "they are inserted all the same"
+        return [warning(f"{self.keys.describe_repeats()}; {outcome}")]

@@ -16,6 +16,7 @@ class TargetFacts(NamedTuple):
 
     schema: CollectionSchema | None = None
     accepts_extra_inputs: bool = True
+    is_elanus: bool = True
 
 
 class ImportTarget:
@@ -51,4 +52,6 @@ class ImportTarget:
 
     def read_facts(self) -> TargetFacts:
         """Ask the server, unless it does not exist yet."""
-        return TargetFacts() if self._is_new_store else TargetFacts(self.schema, self.server.accepts_extra_inputs())
+        if self._is_new_store or self.schema is not None:  # An existing collection keeps its functions.
+            return TargetFacts(self.schema)
+        return TargetFacts(None, self.server.accepts_extra_inputs(), self.server.is_elanus())

@@ -76,6 +76,9 @@ class ColumnType(NamedTuple):
 class ColumnSurvey:
     """Type statistics of one column, accumulated over all chunks."""
 
+    needs_field = False
+    """Whether the dynamic field cannot hold its values."""
+
     def __init__(self, name: str) -> None:
         self.name = name
         self.examples: list[str] = []
@@ -202,6 +205,11 @@ class ColumnSurvey:
                     self.doubts[one, other] = AmbiguousValue(int(lines[position]), present[position].as_py())
 
     # --- inference --------------------------------------------------------------------------------------------------
+    @property
+    def usual_width(self) -> int:
+        """The most frequent length of its lists of several numbers, or 0 if it has none."""
+        return self.vectors.usual_width()
+
     def _fits(self, way: Interpretation) -> bool:
         return self.wrong[way][0] == 0
 

@@ -106,7 +106,8 @@ class VectorSurvey:
         self._are_finite &= bool(is_finite.all())
         self._has_fractions = self._has_fractions or bool((numbers[is_finite] % 1).any())
 
-    def _usual_width(self) -> int:
+    def usual_width(self) -> int:
+        """Return the most frequent length above 1, or 0."""
         return max((width for width in self._widths if width > 1), key=self._widths.__getitem__, default=0)
 
     def _looks_like_vectors(self, width: int) -> bool:
@@ -114,7 +115,7 @@ class VectorSurvey:
 
     def dimension(self, *, is_list: bool) -> int:
         """Return the dimension if the column is a vector field, or else 0. `is_list` means that it has typed lists."""
-        width = self._usual_width()
+        width = self.usual_width()
         if not width or self._too_large_line:
             return 0
         if self.is_regular and (self._are_bracketed or (is_list and width >= VECTOR_NUMBERS_MIN)):
@@ -128,7 +129,7 @@ class VectorSurvey:
 
     def objection(self, *, is_nested: bool) -> str:
         """Return why a column that looks like vectors has no dimension, or "" if it does not look like them."""
-        width = self._usual_width()
+        width = self.usual_width()
         if self._abbreviated:
             return (
                 f"{self._abbreviated}, where NumPy or PyTorch printed ... in place of most numbers; save the "

@@ -24,10 +24,8 @@ def read_sheet(path: str, notes: list[str], sheet: str = "") -> Block:
 
     `sheet` is a name, or else a number from 1. Raises UnreadableError.
     """
-    try:
-        from python_calamine import CalamineError, CalamineWorkbook
-    except ImportError:
-        raise UnreadableError(f"{path}: spreadsheets need a package: pip install 'elanus[sheets]'") from None
+    from python_calamine import CalamineError, CalamineWorkbook
+
     try:
         book = CalamineWorkbook.from_path(path)
         sheets = {name: book.get_sheet_by_name(name).to_python(skip_empty_area=False) for name in book.sheet_names}
@@ -74,10 +72,8 @@ def _apply_formats(path: str, sheet: str, rows: list[list[str]]) -> list[str]:
     unread = "number formats are not read, so a code that is shown with leading zeros arrives without them"
     if not path.lower().endswith(_WITH_FORMATS):
         return [f"{unread}; save the file as .xlsx or .csv to keep them"]
-    try:
-        import openpyxl
-    except ImportError:
-        return [f"{unread}; pip install 'elanus[sheets]' to keep them"]
+    import openpyxl
+
     without_result: dict[int, str] = {}
     with warnings.catch_warnings(action="ignore"), open(path, "rb") as file:  # It warns of features that it drops.
         cells = openpyxl.load_workbook(file, read_only=True)[sheet]

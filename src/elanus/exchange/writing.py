@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.array_types import Ints64
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.exchange.batches import batches_of, split_chunks
@@ -104,10 +105,17 @@ def write(
 
 
 def write_table(
-    client: Any, collection: str, table: Any, fields: Mapping[str, Any], *, upsert: bool, options: Sequence[str] = ()
+    client: Any,
+    collection: str,
+    table: Any,
+    fields: Mapping[str, Any],
+    *,
+    upsert: bool,
+    options: Sequence[str] = (),
+    server: MilvusServer | None = None,
 ) -> Written:
     """Do as `write`, in requests that have these further `fields` of the message, and these of `own_options`."""
-    server = MilvusServer(client)
+    server = server or MilvusServer(client)
     schema, _ = server.describe(collection)
     method = "Upsert" if upsert else "Insert"
     keys: list[Column] = []
@@ -128,6 +136,30 @@ def write_table(
     if row_count:
         server.remember_write(collection, timestamp)
     return Written(row_count, to_arrow(concatenate(keys)) if keys else None)
+
+
+def write_batch(
+    server: MilvusServer,
+    schema: CollectionSchema,
+    rows: pa.RecordBatch,
+    fields: Mapping[str, Any],
+    *,
+    upsert: bool,
+    options: Sequence[str] = (),
+) -> Written:
+    """Write rows in exactly one request, which has these `fields` of the message. Raises the server's own error."""
+    method = "Upsert" if upsert else "Insert"
+    request = _encode(schema, rows, _build_head(method, fields, options))
+    response = _read_response(server.call(method, request, is_idempotent=upsert))
+    server.remember_write(fields["collection_name"], response.timestamp)
+    keys = response.keys if schema.primary.auto_id else None
+    return Written(rows.num_rows, None if keys is None else to_arrow(keys))
+
+
+def _build_head(method: str, fields: Mapping[str, Any], options: Sequence[str]) -> RequestHead:
+    names = getattr(messages(), f"{method}Request")(**fields).SerializeToString()
+    base = messages().MsgBase(msg_type=method, properties=dict.fromkeys(options, ON))
+    return RequestHead(base.SerializeToString(), names)
 
 
 def _send_all(
@@ -169,10 +201,7 @@ def _requests(
     schema: CollectionSchema, table: Any, fields: Mapping[str, Any], *, upsert: bool, options: Sequence[str] = ()
 ) -> Iterator[_Request]:
     """Yield the table in requests that also have these `fields` of the message."""
-    method = "Upsert" if upsert else "Insert"
-    names = getattr(messages(), f"{method}Request")(**fields).SerializeToString()
-    base = messages().MsgBase(msg_type=method, properties=dict.fromkeys(options, ON))
-    head = RequestHead(base.SerializeToString(), names)
+    head = _build_head("Upsert" if upsert else "Insert", fields, options)
     start = 0
     chunks = split_chunks(batches_of(table, schema), needed_bytes=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX)
     times = TimeColumns(schema)
@@ -206,9 +235,15 @@ def last_of_each(chunk: pa.RecordBatch, key: str) -> pa.RecordBatch:
     """Keep only the last row of each key, because Milvus rejects duplicate keys in an upsert."""
     if key not in chunk.schema.names:
         return chunk
-    numbers = np.asarray(pc.fill_null(pc.dictionary_encode(unwrap_scalars(chunk[key])).indices, -1))
+    positions = find_last_of_each(chunk[key])
+    return chunk if len(positions) == chunk.num_rows else chunk.take(pa.array(positions))
+
+
+def find_last_of_each(keys: pa.Array) -> Ints64:
+    """Return the position of each key's last occurrence, in ascending order."""
+    numbers = np.asarray(pc.fill_null(pc.dictionary_encode(unwrap_scalars(keys)).indices, -1))
     _, from_end = np.unique(numbers[::-1], return_index=True)
-    return chunk if len(from_end) == len(numbers) else chunk.take(pa.array(np.sort(len(numbers) - 1 - from_end)))
+    return np.sort(len(numbers) - 1 - from_end)
 
 
 def _encode(schema: CollectionSchema, chunk: pa.RecordBatch, head: RequestHead) -> bytes:

@@ -36,6 +36,9 @@ status {server}
 jobs --from {server}
 leases films --from {server}
 keys list --from {server}
+list --from {server}
+drop copy --from {server} --yes
+import films.csv --to {server} --yes --delete-others
 """
 FAILING = """
 import films.csv --to {server}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from shutil import rmtree
@@ -96,7 +97,8 @@ class _BucketFile:
         bucket, _, self.name = rest.partition("/")
         if not os.path.basename(self.name):
             raise ElanusError(f"{url} names no file: {scheme}://BUCKET/PATH")
-        location = asyncio.run(_location(f"{scheme}://{bucket}"))
+        with ThreadPoolExecutor(1) as thread:  # The caller's thread may run an event loop, as in a notebook.
+            location = thread.submit(asyncio.run, _location(f"{scheme}://{bucket}")).result()
         self._library, self._store = connect_library(location, repeats_after_s=REQUEST_S)
 
     def bring(self, path: str) -> None:

@@ -36,7 +36,7 @@ def add(commands: Any) -> None:
     repair = commands.add_parser("repair", description=REPAIR)
     repair.add_argument("store", metavar="STORE", help=_STOPPED)  # Here, --from is short for --from-backup.
     _add_meta(repair)
-    repair.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    repair.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     repair.add_argument("--dry-run", action="store_true", help="show the steps and change nothing")
     repair.add_argument(
         "--from-backup",

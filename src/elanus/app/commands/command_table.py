@@ -45,9 +45,10 @@ GROUPS: Final = {
         Command(
             "search", "explain_args", "search a collection for words or a vector", "notes undo a delete --from my.db"
         ),
-        Command("serve", "serve_args", "run a standalone server", "--data my.db"),
+        Command("serve", "serve_args", "run a standalone server", "my.db"),
     ),
     "Read data": (
+        Command("list", "collection_args", "list the collections and their rows", "--from my.db"),
         Command("ui", "ui_args", "open the web console for a data directory", "my.db"),
         Command(
             "query",
@@ -79,6 +80,7 @@ GROUPS: Final = {
         Command("status", "cluster_args", "show the state of a server or a cluster", "--from http://localhost:19530"),
         Command("jobs", "jobs_args", "list or cancel imports, restores and other jobs", "--from my.db"),
         Command("leases", "leases_args", "list or end the leases of long reads", "films --from my.db"),
+        Command("drop", "collection_args", "drop a collection", "films --from my.db"),
         Command("erase", "erase_args", "remove deleted rows from all files now", "films --from my.db"),
         Command(
             "keys",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 from typing import Final
 
 from elanus.app.config.client_variables import TLS_VARIABLES, TOKEN_VARIABLE
@@ -46,3 +47,9 @@ def add_source_connection(command: argparse.ArgumentParser) -> None:
     for name, (metavar, _) in _TLS_OPTIONS.items():
         option = f"tls-{name.replace('_', '-')}"
         group.add_argument(f"--from-{option}", metavar=metavar, default="", help=f"like --{option}, for the source")
+
+
+def format_source(args: argparse.Namespace, store: str) -> str:
+    """Return the options by which another command finds this store and database."""
+    database = f" --database {shlex.quote(args.database)}" if args.database else ""
+    return f"--from {shlex.quote(store)}{database}"

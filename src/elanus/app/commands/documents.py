@@ -12,7 +12,7 @@ from elanus.app.commands.import_kind import ImportJob, find_table_option
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.next_step import describe_next_step
 from elanus.app.commands.terminal import TerminalReporter, confirm_import, print_note
-from elanus.app.config.local_paths import model_reference
+from elanus.app.model_option import read_model
 from elanus.base.errors import ElanusError
 from elanus.exchange.documents.folder_import import FolderOptions, describe_changes, import_folders
 from elanus.exchange.documents.sync import (
@@ -24,7 +24,7 @@ def import_documents(args: argparse.Namespace, job: ImportJob | None = None) -> 
     """Make the collection's passages equal to the documents. Raises ElanusError before any write if none is read."""
     _check_options(args)
     options = FolderOptions(
-        model=model_reference(args.model or ""),
+        model=read_model(args.model or ""),
         analyzer=args.analyzer,
         encoding=args.encoding,
         moved_from=getattr(args, "moved_from", None) or "",

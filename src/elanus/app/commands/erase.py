@@ -14,6 +14,7 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
 from elanus.app.commands.route_session import RouteSession, open_session
+from elanus.app.commands.terminal import ask
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.model.erasure import ErasureStage, ErasureState
@@ -51,11 +52,7 @@ def _post(session: RouteSession, route: str, collection: str) -> ErasureState:
 
 def _confirm(collection: str) -> None:
     warning = f"ends the history of {collection}: no earlier delete or update can be undone afterwards"
-    if not sys.stdin.isatty():
-        raise ElanusError(f"cannot ask for confirmation without a terminal; pass --yes to erase, which {warning}")
-    sys.stderr.write(f"This {warning}. Erase? [y/N] ")
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not ask(f"This {warning}. Erase?", f"pass --yes to erase, which {warning}"):
         raise ElanusError("nothing was erased")
 
 

@@ -16,6 +16,6 @@ ERASE: Final = (
 def add(commands: Any) -> None:
     command = commands.add_parser("erase", description=ERASE)
     command.add_argument("collection", metavar="COLLECTION", help="an existing or dropped collection")
-    command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    command.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     add_store(command)
     command.set_defaults(action=Implementation("erase", "run"))

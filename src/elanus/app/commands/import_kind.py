@@ -16,7 +16,7 @@ from elanus.base.counts import count_of
 from elanus.base.platform import SYSTEM
 from elanus.exchange.documents.census import count_documents, count_tables
 from elanus.exchange.documents.extraction import EXTENSIONS
-from elanus.exchange.documents.listing import Listing, Skip, scan_documents
+from elanus.exchange.documents.listing import Listing, scan_documents
 from elanus.exchange.file_readers import is_table_directory
 from elanus.exchange.proposal import collection_name
 from elanus.exchange.target import ImportTarget
@@ -25,7 +25,7 @@ from elanus.model.schema import CollectionSchema
 
 _TABLE_OPTIONS: Final = (
     *("table", "schema", "embed", "words", "metric", "skip_bad", "separator", "decimal", "dates", "shards"),
-    *("keep_keys", "sheet"),
+    *("keep_keys", "sheet", "key", "delete_others"),
 )
 _DOCUMENT_OPTIONS: Final = ("documents", "include", "exclude", "moved_from")
 _NEVER_TABLES: Final = (".pdf", ".html", ".htm", ".xhtml")
@@ -115,7 +115,7 @@ def choose_kind(job: ImportJob) -> KindChoice:
     if all(os.path.isfile(path) and path.lower().endswith(_NEVER_TABLES) for path in args.files):
         return KindChoice(True)
     listings = job.listings.values()
-    if not any(listing.paths or Skip.NEEDS_OFFICE in listing.skipped.values() for listing in listings):
+    if not any(listing.paths for listing in listings):
         return KindChoice(not any(is_table_directory(path, job.local_store) for path in args.files))
     return _weigh_kinds(job)
 

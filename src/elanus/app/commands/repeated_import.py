@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import json
 from collections.abc import Iterator
 from typing import Any, Final
 
+from elanus.app.commands.connection_args import format_source
 from elanus.base.errors import ElanusError
 from elanus.exchange import repetition
 from elanus.exchange.proposal import Proposal
 from elanus.model.schema import CollectionSchema
-from elanus.model.types import FunctionType
 
 _DEFINING_OPTIONS: Final = ("embed", "words", "analyzer", "metric")
 
@@ -20,16 +19,17 @@ def check_repetition(client: Any, args: argparse.Namespace, proposal: Proposal, 
     """Raise ElanusError if such an option is given, unless the options made the collection and the rows have keys."""
     option = next((name for name in _DEFINING_OPTIONS if getattr(args, name)), None)
     if option is None:
+        # `--schema` describes a new collection, but a function's parameters also say where the texts may go.
+        for other in repetition.compare_models(schema, proposal.model) if isinstance(proposal.model, dict) else ():
+            raise ElanusError(f"{proposal.collection} exists already, with {other}; name a new collection with --into")
         return
     reason = next(_find_differences(client, args, proposal, schema), None)
     if reason is None:
         return
-    database = f", db_name={json.dumps(args.database)}" if args.database else ""
-    connection = f"elanus.connect({json.dumps(args.to, ensure_ascii=False)}{database})"
     raise ElanusError(
         f"{proposal.collection} exists already: --{option} is for a new collection, see --into. This import does not "
-        f"repeat the first, since {reason}. To add the rows, leave out the option. To start again, drop the collection "
-        f'in `elanus ui`, or in Python with {connection}.drop_collection("{schema.name}")'
+        f"repeat the first, since {reason}. To add the rows, leave out the option. To start again, drop the "
+        f"collection: elanus drop {schema.name} {format_source(args, args.to)}"
     )
 
 
@@ -39,9 +39,11 @@ def _find_differences(
     """Yield each reason why the import would not just replace the rows of a collection like the proposed one."""
     if args.schema:
         yield "--schema replaces that option"
-    key_name, key = proposal.key
-    if key.auto or schema.primary.auto_id or key_name != schema.primary.name:
-        yield "the file does not have the collection's keys, so its rows would be there twice"
+    has_keys = not schema.primary.auto_id and schema.primary.name not in repetition.find_missing_fields(
+        schema, proposal
+    )
+    if not has_keys and not getattr(args, "delete_others", False):
+        yield "the file does not have the collection's keys, so its rows would be there twice without --delete-others"
     for name in repetition.find_missing_fields(schema, proposal):
         yield f"the file has no column for the field {name}, whose values would be lost"
     yield from (f"the collection has {other}" for other in _compare_options(client, args, proposal, schema))
@@ -52,9 +54,9 @@ def _compare_options(
 ) -> Iterator[str]:
     if args.embed or args.words:
         yield from repetition.compare_embedded(schema, proposal)
-        yield from repetition.compare_indexed(schema, proposal)
-    for function in repetition.list_functions(schema, FunctionType.TEXT_EMBEDDING) if args.embed else ():
-        yield from repetition.compare_model(function, proposal.model_parameters)
+        yield from repetition.compare_indexed(client, schema, proposal)
+    if args.embed and getattr(args, "model", None):
+        yield from repetition.compare_models(schema, proposal.model)
     if args.analyzer:
         yield from repetition.compare_analyzer(schema, args.analyzer)
     if args.metric:

@@ -22,8 +22,8 @@ from elanus.app.commands.terminal import escape_controls, print_note
 from elanus.base.counts import count_of
 from elanus.base.errors import ElanusError
 from elanus.client.score_fusion import can_add_scores, name_scores, post_text_search, search_adding_scores
-from elanus.client.text_plan import Body, list_text_sources
-from elanus.model.passages import DIGEST, TEXT, has_passages
+from elanus.client.text_plan import Body, list_readable_fields, list_text_sources
+from elanus.model.passages import TEXT, has_passages
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
 
@@ -58,7 +58,7 @@ def run_search(args: argparse.Namespace) -> None:
         shows_passages = has_passages(schema) and "outputFields" not in body
         has_exact_columns = args.json and "outputFields" in body
         scores = {} if args.text is None or has_exact_columns else name_scores(body)
-        body = {"outputFields": _readable_fields(schema)} | body
+        body = {"outputFields": list_readable_fields(schema)} | body
         if args.text is not None:
             hits = _search_text(session, body, schema.primary.name, scores)
         else:
@@ -88,7 +88,7 @@ def run_query(args: argparse.Namespace) -> None:
             return
         schema = session.describe(args.collection)
         is_table_of_passages = has_passages(schema) and not args.json
-        body = {"outputFields": list(_PASSAGE_COLUMNS) if is_table_of_passages else _readable_fields(schema)} | body
+        body = {"outputFields": list(_PASSAGE_COLUMNS) if is_table_of_passages else list_readable_fields(schema)} | body
         rows = _post(session, "query", body)
         if args.json:
             _print_json(rows)
@@ -156,12 +156,6 @@ def _count_rows(session: RouteSession, body: Body) -> int:
 
 def _dense_fields(schema: CollectionSchema) -> list[str]:
     return [field.name for field in schema.vector_fields if not field.holds_terms]
-
-
-def _readable_fields(schema: CollectionSchema) -> list[str]:
-    """Return all output fields but the vectors and the import's own record of a file."""
-    names = [field.name for field in schema.fields if not field.data_type.is_vector]
-    return [name for name in names if name != DIGEST] if has_passages(schema) else names
 
 
 def _prints_unicode() -> bool:

@@ -58,6 +58,7 @@ def add(commands: Any) -> None:
 def _add_serve(command: argparse.ArgumentParser) -> None:
     flags.add(command, *FLAGS)
     command.add_argument("--from", dest="storage.data", metavar="DIR", help="the same as --data")
+    command.add_argument("storage.data", metavar="DIR", nargs="?", default=argparse.SUPPRESS, help="the same as --data")
     command.set_defaults(action=Implementation("serve", "run_serve"))
 
 

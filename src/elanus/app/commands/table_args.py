@@ -44,6 +44,7 @@ def _add_import(commands: Any) -> None:
     command.add_argument("--into", metavar="NAME", help="target collection (default: named after the first file)")
     # Earlier releases accepted these abbreviations, which newer options would make ambiguous.
     command.add_argument("--i", "--in", dest="into", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
+    command.add_argument("--de", dest="decimal", choices=(".", ","), default=argparse.SUPPRESS, help=argparse.SUPPRESS)
     command.add_argument("--sh", dest="shards", type=_shard_count, default=argparse.SUPPRESS, help=argparse.SUPPRESS)
     command.add_argument(
         "--database",
@@ -68,7 +69,7 @@ def _add_import(commands: Any) -> None:
         "--include",
         metavar="PATTERN",
         action="append",
-        help="also read these files, such as '*.py', as plain text: a pattern as in .gitignore; may be repeated",
+        help="also read these files, such as '*.xlsx', or '*.py' as plain text, as in .gitignore; may be repeated",
     )
     command.add_argument(
         "--exclude",
@@ -79,7 +80,7 @@ def _add_import(commands: Any) -> None:
     command.add_argument(
         "--moved-from", metavar="DIRECTORY", help="the former path of the documents, whose passages they adopt"
     )
-    command.add_argument("--yes", action="store_true", help="don't ask")
+    command.add_argument("-y", "--yes", action="store_true", help="don't ask")
     command.add_argument(
         "--dry-run", action="store_true", help="only print the changes, or a table's schema in the format of --schema"
     )
@@ -88,14 +89,14 @@ def _add_import(commands: Any) -> None:
         "--embed",
         metavar="COLUMN,…",
         action="append",
-        help="embed these columns as one text with a local model; the last is the main one",
+        help="embed these columns as one text; the last is the main one",
     )
     command.add_argument(
         "--model",
         metavar="NAME",
         help=(
-            "model for documents or --embed: a hub name, a directory or a plug-in (default: all-MiniLM-L6-v2, or a "
-            "multilingual model for documents that are not English)"
+            "model for documents or --embed: a hub name, a directory, a plug-in, or an embedding function's parameters "
+            "as JSON (default: all-MiniLM-L6-v2, or a multilingual model for text that is not English)"
         ),
     )
     command.add_argument(
@@ -104,17 +105,27 @@ def _add_import(commands: Any) -> None:
         action="append",
         help=(
             "index these columns as one text for full-text search (BM25); the last is the main one. If repeated, each "
-            "is ranked by itself (default: all columns with words, unless there are vectors)"
+            "is ranked by itself (default: all columns with words or codes, unless there are vectors)"
         ),
     )
     command.add_argument(
         "--analyzer",
         metavar="NAME",
         default="",
-        help="analyzer for documents or --words, such as english (default: by the text)",
+        help="analyzer for documents or --words, such as english (default: by the text, and ignoring accents)",
     )
     command.add_argument(
         "--metric", choices=("COSINE", "L2", "IP"), help="metric of the vectors (default: the file's, or COSINE)"
+    )
+    command.add_argument(
+        "--key",
+        metavar="COLUMN",
+        help="a new collection's primary key, without missing or repeated values (default: a column such as id)",
+    )
+    command.add_argument(
+        "--delete-others",
+        action="store_true",
+        help="after writing a table, delete the stored rows that it lacks; unchanged texts keep their vectors",
     )
     keys = command.add_mutually_exclusive_group()
     keys.add_argument(
@@ -124,13 +135,20 @@ def _add_import(commands: Any) -> None:
         help="into a collection with automatic keys: keep the file's keys, and replace the rows that have them",
     )
     keys.add_argument(
+        "--k", "--ke", dest="keep_keys", action="store_true", default=argparse.SUPPRESS, help=argparse.SUPPRESS
+    )
+    keys.add_argument(
         "--new-keys",
         dest="keep_keys",
         action="store_false",
         default=None,
         help="into a collection with automatic keys: add every row with a new key",
     )
-    command.add_argument("--skip-bad", metavar="FILE", help="write invalid rows to this file and continue")
+    command.add_argument(
+        "--skip-bad",
+        metavar="FILE",
+        help="write invalid rows, and those whose text the model refuses, to this file and continue",
+    )
     command.add_argument("--no-wait", action="store_true", help="return before the rows are indexed")
     command.add_argument(
         "--sheet", metavar="NAME", default="", help="a workbook's sheet, by name or number (default: the fullest)"

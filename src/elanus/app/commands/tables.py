@@ -9,17 +9,16 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Sequence
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-import pyarrow as pa
-
 from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
 from elanus.app.commands.connection import connected
 from elanus.app.commands.documents import import_documents
+from elanus.app.commands.import_counts import describe_counts, describe_effect, describe_outcome
 from elanus.app.commands.import_kind import ImportJob, choose_kind
 from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.commands.next_step import describe_next_step
@@ -27,7 +26,8 @@ from elanus.app.commands.repeated_import import check_repetition
 from elanus.app.commands.route_session import suggesting_names
 from elanus.app.commands.store_copy import StoreCopy
 from elanus.app.commands.terminal import TerminalReporter, confirm_import, escape_controls, print_note, progress_bar
-from elanus.app.config.local_paths import model_reference
+from elanus.app.commands.undo_advice import describe_undo
+from elanus.app.model_option import advising_on_address, read_model
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
 from elanus.base.platform import SYSTEM
@@ -37,32 +37,26 @@ from elanus.exchange.file_readers import TableSource, TextFileOptions, open_sour
 from elanus.exchange.importing import (
     BadRowsError,
     has_later_types,
+    reporting_os_errors,
 )
+from elanus.exchange.model_choice import Model
 from elanus.exchange.proposal import (
+    FieldChoices,
+    Proposal,
     TextColumns,
     collection_name,
     examples_of,
-    fit_extra_words,
     format_proposal,
     read_proposal,
     survey,
 )
 from elanus.exchange.reading import interleave, read, splits
+from elanus.exchange.stored_rows import refuse_deletion
 from elanus.exchange.table_detection import RowFault
 from elanus.exchange.table_import import TableImport, WriteOptions, list_fields
 from elanus.exchange.table_plan import Table, TableChoices
 from elanus.exchange.target import ImportTarget
-
-
-@contextmanager
-def _os_errors_reported() -> Iterator[None]:
-    """Convert an OSError to a one-line ElanusError."""
-    try:
-        yield
-    except OSError as error:
-        raise ElanusError(f"{error.filename or 'a file'}: {error.strerror or error}") from error
-    except (pa.ArrowException, OverflowError, UnicodeError) as error:
-        raise ElanusError(f"a value cannot be converted: {error}") from error
+from elanus.model.schema import CollectionSchema
 
 
 def _row_security(args: argparse.Namespace) -> dict[str, Any]:
@@ -70,32 +64,37 @@ def _row_security(args: argparse.Namespace) -> dict[str, Any]:
 
 
 # --- import ---------------------------------------------------------------------------------------------------------
-@_os_errors_reported()
+@reporting_os_errors()
 def run_import(args: argparse.Namespace) -> None:
     """Run `elanus import`."""
     if isinstance(sys.stdout, io.TextIOWrapper):  # A redirected proposal is a TOML file, which must be UTF-8.
         sys.stdout.reconfigure(encoding=None if sys.stdout.isatty() else "utf-8", errors="backslashreplace")
+    model = read_model(getattr(args, "model", None) or "")  # A key in it is refused before anything is sent.
     stores = [path for path in args.files if _is_store(path)]
     if stores and not getattr(args, "documents", False):
         if len(args.files) > 1:
             raise ElanusError(f"{stores[0]} holds whole collections: import it alone")
+        if getattr(args, "delete_others", False):
+            raise refuse_deletion(f"{stores[0]} is a store, which is copied whole")
+        if getattr(args, "key", None):
+            raise ElanusError("--key is for tables, and a copy of a store keeps its keys")
         _copy(args, stores[0])
         return
-    with ImportJob(args) as job:
+    with ImportJob(args) as job, advising_on_address(job.local_store):
         is_documents, note = choose_kind(job)
         if note:
             print_note(escape_controls(note))
         if is_documents:
             import_documents(args, job)
             return
-        _import_table(job)
+        _import_table(job, model)
 
 
-def _import_table(job: ImportJob) -> None:
+def _import_table(job: ImportJob, model: Model) -> None:
     args = job.args
     if getattr(args, "shards", 0):
         raise ElanusError("--shards is for copying a store; for a table, create the collection first")
-    choices = _read_choices(args)
+    choices = _read_choices(args, model)
     target = job.open_target(
         choices.declared.collection if choices.declared else args.into or collection_name(args.files)
     )
@@ -110,13 +109,14 @@ def _import_table(job: ImportJob) -> None:
         _take_in(args, target, _read_table(args, sources), choices)
 
 
-def _read_choices(args: argparse.Namespace) -> TableChoices:
+def _read_choices(args: argparse.Namespace, model: Model) -> TableChoices:
     words, *more_words = _list_choices(args.words)
     *extra_embed, embed = _list_choices(args.embed)
     return TableChoices(
         declared=read_proposal(Path(args.schema).read_text(encoding="utf-8-sig")) if args.schema else None,
         texts=TextColumns(embed, words, args.analyzer, tuple(more_words), tuple(extra_embed)),
-        model=model_reference(getattr(args, "model", None) or ""),
+        layout=FieldChoices(key=getattr(args, "key", None) or None),
+        model=model,
         metric=args.metric or "",
         spelling=tuple(filter(None, (args.decimal, args.dates))),
         has_later_types=has_later_types(),
@@ -130,23 +130,56 @@ def _read_table(args: argparse.Namespace, sources: Sequence[TableSource]) -> Tab
         found = survey(sources, progress)
     if not found.row_count:
         raise BadRowsError(f"there are no rows in {', '.join(args.files)}")
-    return Table(sources, found)
+    return Table(sources, found, args.files)
 
 
 def _take_in(args: argparse.Namespace, target: ImportTarget, table: Table, choices: TableChoices) -> None:
     proposal, schema = table.propose(target.collection, choices), target.schema
+    if key := choices.layout.key:
+        _check_key(key, proposal, schema, is_declared=choices.declared is not None)
     if schema is not None:
-        fitted, _ = fit_extra_words(proposal, is_accepted=target.read_facts().accepts_extra_inputs)
-        check_repetition(target.client, args, fitted, schema)
-    options = WriteOptions(keep_keys=getattr(args, "keep_keys", None), is_dry_run=args.dry_run)
+        check_repetition(target.client, args, proposal, schema)
+    options = WriteOptions(
+        keep_keys=getattr(args, "keep_keys", None),
+        deletes_others=getattr(args, "delete_others", False),
+        skips_bad_rows=args.skip_bad is not None,
+        refuses_repeated_keys=bool(key),
+        is_dry_run=args.dry_run,
+    )
     if options.keep_keys is False and (schema is None or not schema.primary.auto_id):
         raise ElanusError("--new-keys is for an existing collection with automatic keys, see --into")
-    job = TableImport(target, table, proposal, choices, options, TerminalReporter())
-    row_count = _review(args, job)
-    if args.dry_run:
-        return
-    if args.yes or confirm_import(f"Write {row_count:,} rows to {args.to}?"):
-        _write(args, target, job, row_count)
+    with TableImport(target, table, proposal, choices, options, TerminalReporter()) as job:
+        if key and not job.plan.proposal.key_name:
+            raise ElanusError(f"{target.collection} has automatic keys: to keep the file's, pass --keep-keys")
+        row_count = _review(args, job)
+        counts = job.compare()
+        question = f"Write {row_count:,} rows to {args.to}?"
+        if schema is not None:
+            sys.stdout.writelines(f"# {line}\n" for line in describe_effect(job.plan, counts, options))
+            sys.stdout.flush()
+        if schema is not None and counts is not None:
+            question = f"Write {row_count:,} rows to {args.to}, which {describe_counts(counts, options)}?"
+        deletes_rows = options.deletes_others and counts is not None and counts.others > 0
+        if deletes_rows:
+            print_note(describe_undo(args, target.collection))
+        if args.dry_run or not (args.yes or confirm_import(question)):
+            return
+        if deletes_rows and not args.yes:  # The question may have waited for longer than the former time is retained.
+            print_note(describe_undo(args, target.collection))
+        _write(args, target, job, options)
+
+
+def _check_key(key: str, proposal: Proposal, schema: CollectionSchema | None, *, is_declared: bool) -> None:
+    """Raise ElanusError unless `--key` names the key of `--schema`, and that of the existing collection."""
+    name, field = proposal.key
+    if is_declared and (field.auto or key not in (name, field.source)):
+        raise ElanusError(f"--schema has the key {name}: change it there, and leave out --key")
+    if schema is not None and schema.primary.name.lower() not in (name.lower(), field.source.strip().lower()):
+        has = "automatic keys" if schema.primary.auto_id else f"the key {schema.primary.name}"
+        raise ElanusError(
+            f"{schema.name} exists already, with {has}: --key is for a new collection. Name one with --into, or start "
+            f"again after `elanus drop {schema.name}`"
+        )
 
 
 def _list_choices(option: str | list[str] | None) -> list[str]:
@@ -189,14 +222,13 @@ def _review(args: argparse.Namespace, job: TableImport) -> int:
     return checked.row_count
 
 
-def _write(args: argparse.Namespace, target: ImportTarget, job: TableImport, row_count: int) -> None:
+def _write(args: argparse.Namespace, target: ImportTarget, job: TableImport, options: WriteOptions) -> None:
     name = job.plan.proposal.collection
     job.create()
     began_s = time.monotonic()
     with _BadRows(args.skip_bad) as bad:
-        written = job.write(row_count, bad.take)
-    took_s = time.monotonic() - began_s
-    print_note(f"{written:,} rows are in {name}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s).")
+        outcome = job.write(bad.take)
+    print_note(describe_outcome(target, outcome, options, time.monotonic() - began_s))
     if bad.count:
         print_note(f"{bad.count:,} rows are in {args.skip_bad} instead, each with its problem.")
     flush_and_index(target.client, name, waits=not args.no_wait)
@@ -229,7 +261,7 @@ class _BadRows:
 
 
 # --- export ---------------------------------------------------------------------------------------------------------
-@_os_errors_reported()
+@reporting_os_errors()
 def run_export(args: argparse.Namespace) -> None:
     """Run `elanus export`."""
     with suggesting_names(args), connected(args) as client, ExitStack() as leases:

@@ -44,15 +44,18 @@ def progress_bar(title: str, total: int | None = None, unit: str = "rows") -> It
         yield lambda count: progress.update(task, completed=count)
 
 
-def confirm_import(question: str) -> bool:
-    """Ask the user, and say so if the answer is no. Raises ElanusError without a terminal."""
+def ask(question: str, advice: str) -> bool:
+    """Return whether the user answers yes. Raises ElanusError with the `advice` without a terminal."""
     if not sys.stdin.isatty():
-        raise ElanusError(
-            "cannot ask for confirmation without a terminal; pass --yes to import or --dry-run to preview"
-        )
+        raise ElanusError(f"cannot ask for confirmation without a terminal; {advice}")
     sys.stderr.write(f"{question} [y/N] ")
     sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() in ("y", "yes"):
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def confirm_import(question: str) -> bool:
+    """Like `ask`, and say so if the answer is no."""
+    if ask(question, "pass --yes to import or --dry-run to preview"):
         return True
     print_note("Nothing was written.")
     return False

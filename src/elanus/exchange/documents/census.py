@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from elanus.exchange.documents.listing import Listing, Skip, is_generated
+from elanus.exchange.documents.listing import Listing, is_generated
 from elanus.exchange.file_readers import find_table_files
 from elanus.exchange.lancedb_chroma import stored_table
 from elanus.rows.table_listing import PARQUET
@@ -27,8 +27,7 @@ class TableCount(NamedTuple):
 
 def count_documents(listing: Listing) -> int:
     """Return the number of documents, without the READMEs, licences and requirements that also accompany a table."""
-    unread = [path for path, reason in listing.skipped.items() if reason is Skip.NEEDS_OFFICE]
-    return sum(not _BOILERPLATE.fullmatch(path.rpartition("/")[2]) for path in (*listing.paths, *unread))
+    return sum(not _BOILERPLATE.fullmatch(path.rpartition("/")[2]) for path in listing.paths)
 
 
 def count_tables(listing: Listing, store: Path | None) -> TableCount:

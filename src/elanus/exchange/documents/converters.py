@@ -7,7 +7,6 @@ import email.policy
 import json
 from contextlib import suppress
 from email.message import Message
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -17,17 +16,13 @@ from elanus.exchange.documents.sections import Section, build_sections, check_te
 from elanus.exchange.documents.web_pages import convert_html
 
 OFFICE_EXTENSIONS: Final = (".docx", ".docm", ".doc", ".pptx", ".ppt", ".odt", ".odp", ".rtf", ".epub")
-OFFICE_ADVICE: Final = 'the extra `office`: pip install "elanus[office]"'
+WORKBOOK_EXTENSIONS: Final = (".xlsx", ".xlsm", ".xls", ".ods")
+"""These are documents only if the user includes them, since a workbook alone is a table."""
 _MAIL_HEADERS: Final = ("From", "To", "Date")
 
 
-def has_office_extra() -> bool:
-    """Return whether the files with `OFFICE_EXTENSIONS` can be read."""
-    return find_spec("anydoc") is not None
-
-
 def office_sections(path: Path, name: str) -> list[Section]:
-    """Read a file of Word, PowerPoint or OpenDocument, or an EPUB."""
+    """Read a file of Word, PowerPoint, Excel or OpenDocument, or an EPUB."""
     import anydoc
 
     try:

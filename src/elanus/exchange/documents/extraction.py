@@ -12,7 +12,13 @@ from typing import Final
 
 from elanus.base.limits import MIB
 from elanus.exchange.delimited import UnreadableError, find_encoding
-from elanus.exchange.documents.converters import OFFICE_EXTENSIONS, mail_sections, notebook_sections, office_sections
+from elanus.exchange.documents.converters import (
+    OFFICE_EXTENSIONS,
+    WORKBOOK_EXTENSIONS,
+    mail_sections,
+    notebook_sections,
+    office_sections,
+)
 from elanus.exchange.documents.markdown_files import read_markdown
 from elanus.exchange.documents.markup import rst_sections
 from elanus.exchange.documents.pdf import read_pdf
@@ -25,9 +31,9 @@ _TEXT: Final = (*_MARKDOWN, *_HTML, ".txt", ".text", ".rst")
 _CONVERTERS: Final = {
     ".eml": mail_sections,
     ".ipynb": notebook_sections,
-    **dict.fromkeys(OFFICE_EXTENSIONS, office_sections),
+    **dict.fromkeys((*OFFICE_EXTENSIONS, *WORKBOOK_EXTENSIONS), office_sections),
 }
-EXTENSIONS: Final = (*_TEXT, ".pdf", *_CONVERTERS)
+EXTENSIONS: Final = (*_TEXT, ".pdf", *(name for name in _CONVERTERS if name not in WORKBOOK_EXTENSIONS))
 PDF_BYTES_MAX: Final = 128 * MIB
 """Also of the other files that hold images besides their text."""
 _DECLARED_CHARSET: Final = re.compile(rb"<(?:meta[^>]+charset|\?xml[^>]+encoding)\s*=\s*[\"']?([\w-]+)", re.IGNORECASE)
@@ -97,7 +103,7 @@ def _decode(path: Path, requested: str) -> tuple[str, str]:
     try:
         text = data.decode(encoding)
     except UnicodeError:
-        raise UnreadableError(f"it is not text in {encoding}; name its --encoding") from None
+        raise UnreadableError(f"it is not text in {encoding}; name its encoding") from None
     if "\0" in text:
         raise UnreadableError("it is not text")
     is_guess = not stated and not encoding.startswith("utf-")

@@ -15,7 +15,9 @@ import msgspec
 
 from elanus.base.counts import count_of
 from elanus.base.errors import ElanusError
-from elanus.exchange.analyzer_choice import STANDARD, choose_analyzer, describe_choice, is_english
+from elanus.exchange import model_choice
+from elanus.exchange import proposal as proposals
+from elanus.exchange.analyzer_choice import STANDARD, choose_analyzer, describe_choice, is_english, should_fold_accents
 from elanus.exchange.client import call_errors, describe_error
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents.listing import INCLUDE_ADVICE, Listing, require_documents
@@ -36,9 +38,10 @@ from elanus.exchange.documents.sync import (
 )
 from elanus.exchange.documents.token_budget import TokenBudget, load_budget
 from elanus.exchange.json_tables import list_names
-from elanus.exchange.new_collection import create_proposed
+from elanus.exchange.model_choice import Model, describe_destination, describe_fallback, describe_multilingual
+from elanus.exchange.new_collection import Guesses, UnavailableModelError, create_proposed
 from elanus.exchange.notes import Advice, Note, Option, warning
-from elanus.exchange.proposal import MODEL, Proposal, convert_proposal
+from elanus.exchange.proposal import Proposal, convert_proposal, fit_extra_words
 from elanus.exchange.repetition import compare_analyzer, compare_model
 from elanus.exchange.reporter import Reporter
 from elanus.exchange.supplied_fields import Support
@@ -47,20 +50,15 @@ from elanus.functions.parameters import lowercase_keys
 from elanus.model.passages import DIGEST, POSITION, TEXT, has_passages
 from elanus.model.schema import CollectionSchema
 
-MULTILINGUAL_MODEL: Final = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
 _OTHER_FOLDERS_MAX: Final = 5
 """How many other directories of a collection an import names."""
-
-
-class _UnavailableModelError(ElanusError):
-    """The multilingual model cannot be loaded here or on the server. Nothing was written."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class FolderOptions:
     """What the user has chosen; the import chooses what is empty. `release` is Elanus's version."""
 
-    model: str = ""
+    model: Model = ""
     analyzer: str = ""
     encoding: str = ""
     moved_from: str = ""
@@ -95,28 +93,12 @@ def import_folders(
         job = _Import(target, list(listings), merged, options, parser, reporter)
         paths = [listing.root / path for listing in merged for path in listing.paths]
         if target.schema is None and not options.model and not is_english(parser.sample_texts(paths)):
-            reporter.note(
-                warning(
-                    f"The text is not English, so {target.collection} gets the model {MULTILINGUAL_MODEL}, whose first "
-                    "use downloads 480 MB; ",
-                    Option("model"),
-                    " chooses another.",
-                )
-            )
+            reporter.note(describe_multilingual(target.collection))
             try:
-                return job.run(MULTILINGUAL_MODEL, approve)
-            except _UnavailableModelError as error:
-                reporter.note(
-                    warning(
-                        f"That model is unavailable ({error.message}), so {MODEL} is used, which knows only English.",
-                        Advice(" Searches with ", Option("field", "words"), " may find more."),
-                    )
-                )
+                return job.run(model_choice.MULTILINGUAL_MODEL, approve)
+            except UnavailableModelError as error:
+                reporter.note(describe_fallback(error.message, proposals.MODEL))
         return job.run(options.model, approve)
-
-
-def _open_store(target: ImportTarget) -> PassageStore:
-    return PassageStore(target.client, target.collection, target.row_security)
 
 
 def _find_listings(target: ImportTarget, listings: Mapping[str, Listing]) -> list[Listing]:
@@ -126,7 +108,7 @@ def _find_listings(target: ImportTarget, listings: Mapping[str, Listing]) -> lis
     files = [path for path, listing in listings.items() if listing.is_single_file]
     stored: dict[str, list[Listing]] = {}
     if files and target.schema is not None and has_passages(target.schema):
-        stored = locate_files(files, _open_store(target))
+        stored = locate_files(files, PassageStore(target.client, target.collection, target.row_security))
     return [listing for path, own in listings.items() for listing in stored.get(path, [own])]
 
 
@@ -158,7 +140,7 @@ class _Import:
         self._note = reporter.note
         self._folders = [stored_name(listing.root) for listing in listings]
 
-    def run(self, model: str, approve: Callable[[Changes], bool]) -> PassageCounts | None:
+    def run(self, model: Model, approve: Callable[[Changes], bool]) -> PassageCounts | None:
         """Do as `import_folders`. `model` is a new collection's, or "" for `MODEL`."""
         target = self._target
         fields = FIELDS | {POSITION: POSITION_FIELD, DIGEST: DIGEST_FIELD}
@@ -166,7 +148,7 @@ class _Import:
         proposal = Proposal(target.collection, fields, words=TEXT, embed=TEXT, analyzer=analyzer, model=model)
         proposal = convert_proposal(msgspec.to_builtins(proposal))
         budget = self._load_budget(proposal)
-        store = None if target.schema is None else _open_store(target)
+        store = None if target.schema is None else self._open_store()
         with Changes() as changes:
             self._read_all(store, changes, budget)
             if store is None:
@@ -179,34 +161,38 @@ class _Import:
             return PassageCounts(changes.added_count, changes.gone.count) if changes.alter_passages else None
 
     def _complete(self, proposal: Proposal, sample: Sequence[str]) -> Proposal:
-        """Return the proposal with the choices that depend on the texts."""
+        """Return the proposal with the choices that depend on the texts and the server."""
         analyzer = self._options.analyzer or choose_analyzer(sample)
         self._note(Note(f"{proposal.collection} is new: ", describe_choice(TEXT, analyzer, sample), "."))
-        return msgspec.structs.replace(proposal, analyzer=analyzer)
-
-    def _is_model_optional(self, proposal: Proposal) -> bool:
-        return bool(proposal.model) and not self._options.model
+        folds_accents = not self._options.analyzer and should_fold_accents(sample)
+        proposal = msgspec.structs.replace(
+            proposal, analyzer=analyzer, fold_accents=folds_accents, extra_words={TEXT: ("path",)}
+        )
+        proposal, notes = fit_extra_words(proposal, is_accepted=self._target.read_facts().accepts_extra_inputs)
+        for note in notes:
+            self._note(note)
+        return proposal
 
     def _load_budget(self, proposal: Proposal) -> TokenBudget:
-        if self._target.schema is not None:
-            return load_budget(_existing_model(self._options, proposal, self._target.schema))
+        schema = self._target.schema
+        parameters = proposal.model_parameters if schema is None else _existing_model(self._options, schema)
+        if destination := describe_destination(parameters):
+            self._note(f"For {proposal.collection}, {destination}.")
         try:
-            return load_budget(proposal.model_parameters)
+            return load_budget(parameters)
         except ElanusError as error:
-            if self._is_model_optional(proposal):
-                raise _UnavailableModelError(str(error.__cause__ or error.message)) from error
+            if proposal.model and not self._options.model:
+                raise UnavailableModelError(str(error.__cause__ or error.message)) from error
             raise
 
     def _create_store(self, proposal: Proposal) -> PassageStore:
-        is_named = bool(self._options.analyzer)
-        try:
-            with self._reporter.progress("Loading the model"):
-                create_proposed(self._target.client, proposal, self._reporter, is_analyzer_named=is_named)
-        except call_errors() as error:
-            if self._is_model_optional(proposal) and proposal.model in describe_error(error):
-                raise _UnavailableModelError(describe_error(error)) from error
-            raise
-        return _open_store(self._target)
+        with self._reporter.progress("Loading the model"):
+            create_proposed(self._target.client, proposal, Guesses(analyzer=not self._options.analyzer), self._reporter)
+        return self._open_store()
+
+    def _open_store(self) -> PassageStore:
+        target = self._target
+        return PassageStore(target.client, target.collection, target.row_security, self._reporter)
 
     def _write(self, store: PassageStore, changes: Changes) -> None:
         if not store.has_digests:
@@ -325,10 +311,10 @@ class _Import:
         return note
 
 
-def _existing_model(options: FolderOptions, proposal: Proposal, schema: CollectionSchema) -> dict[str, str]:
+def _existing_model(options: FolderOptions, schema: CollectionSchema) -> dict[str, str]:
     """Return the parameters of the collection's embedding. Raises ElanusError if the options ask for another."""
     function = find_embedding(schema)
-    models = compare_model(function, proposal.model_parameters) if options.model else ()
+    models = compare_model(schema, function, options.model) if options.model else ()
     analyzers = compare_analyzer(schema, options.analyzer, TEXT) if options.analyzer else ()
     for other in chain(models, analyzers):
         refusal = f"{schema.name} exists already, with {other}; name a new collection"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from pathspec import GitIgnoreSpec
 
 from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.documents.converters import OFFICE_ADVICE, OFFICE_EXTENSIONS, has_office_extra
+from elanus.exchange.documents.converters import WORKBOOK_EXTENSIONS
 from elanus.exchange.documents.extraction import EXTENSIONS, is_binary
 from elanus.exchange.documents.gitignore import Gitignore, read_gitignore
 from elanus.exchange.json_tables import list_names
@@ -27,7 +27,9 @@ _GENERATED_SUFFIXES: Final = (".egg-info", ".dist-info")
 _GENERATED_MARKERS: Final = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
 """Entries by which a virtual environment or a cache is known under any name."""
 _GENERATED_FILE_SUFFIXES: Final = (".min.js", ".min.css", ".js.map", ".css.map", ".lock", "-lock.json", "-lock.yaml")
-INCLUDE_ADVICE: Final = Note("To read some as plain text, pass ", Option("include", "PATTERN"), ".")
+INCLUDE_ADVICE: Final = Note(
+    "To read workbooks, or other files as plain text, pass ", Option("include", "PATTERN"), "."
+)
 
 
 class Skip(StrEnum):
@@ -37,7 +39,8 @@ class Skip(StrEnum):
     IGNORED = "named by .gitignore"
     GENERATED = "dependencies or generated copies"
     BINARY = "not text"
-    NEEDS_OFFICE = f"unreadable without {OFFICE_ADVICE}"
+    NEEDS_OFFICE = "unreadable without the extra `office`"
+    """No listing has it any more: that extra is always installed."""
 
 
 @dataclass
@@ -57,7 +60,7 @@ class Listing:
     inclusions: GitIgnoreSpec = field(default_factory=lambda: GitIgnoreSpec.from_lines([]))
     """The files of other types that are read as plain text."""
     other_paths: list[str] = field(default_factory=list)
-    """The files that are left out for their type. An import with `--include` may have stored them."""
+    """The hidden entries and the files of other types. An import with `--include` may have stored them."""
 
     def describe_skipped(self) -> list[str]:
         """Return a sentence for each reason why something is left out."""
@@ -103,8 +106,8 @@ def scan_documents(
     """List a directory, without hidden files and the data directory `store`, or a single file.
 
     `exclude` has patterns as in `.gitignore`, which take precedence over all other rules. Those of `include` add
-    files of other types. Links are followed, and each directory is read once. Raises UnreadableError if the location is
-    missing or a pattern is invalid.
+    files of other types, and the hidden ones that they name. Links are followed, and each directory is read once.
+    Raises UnreadableError if the location is missing or a pattern is invalid.
     """
     path = Path(location)
     if not path.exists():
@@ -112,7 +115,7 @@ def scan_documents(
     exclusions, inclusions = _parse_patterns("exclude", exclude), _parse_patterns("include", include)
     if path.is_dir():
         listing = Listing(path.resolve(), exclusions=exclusions, inclusions=inclusions)
-        _walk(listing, store)
+        _walk(listing, store, {name for pattern in include for name in pattern.split("/")})
     else:
         listing = Listing(path.parent.resolve(), is_single_file=True, exclusions=exclusions, inclusions=inclusions)
         _add_file(listing, path.name, ())
@@ -133,7 +136,8 @@ def is_generated(directory: Path) -> bool:
     return any(os.path.exists(directory / marker) for marker in _GENERATED_MARKERS)
 
 
-def _walk(listing: Listing, store: Path | None) -> None:
+def _walk(listing: Listing, store: Path | None, named: Collection[str]) -> None:
+    """List all that is not hidden, and the hidden entries whose names the user has spelled out."""
     root = listing.root
     visited = {store}
     # Links come last, so that a directory is listed under its own name.
@@ -150,7 +154,7 @@ def _walk(listing: Listing, store: Path | None) -> None:
         visited.add(target)
         try:
             with os.scandir(target) as scan:
-                entries = sorted((entry for entry in scan if not entry.name.startswith(".")), key=lambda e: e.name)
+                entries = sorted(scan, key=lambda entry: entry.name)
         except OSError as error:
             if target == root:
                 raise
@@ -160,7 +164,9 @@ def _walk(listing: Listing, store: Path | None) -> None:
             ignore_files = (_IgnoreFile(directory, patterns), *ignore_files)
         for entry in entries:
             relative = directory + entry.name
-            if os.path.isdir(entry):
+            if entry.name.startswith(".") and entry.name not in named:
+                listing.other_paths += [relative, f"{relative}/"]
+            elif os.path.isdir(entry):
                 (links if entry.is_symlink() else pending).append((f"{relative}/", ignore_files))
             elif entry.is_symlink() and not os.path.exists(entry) and _extension(relative) not in EXTENSIONS:
                 listing.unreadable_directories[relative] = "it is a broken link"  # perhaps not mounted
@@ -193,15 +199,15 @@ def _extension(path: str) -> str:
 def _add_file(listing: Listing, path: str, ignore_files: Sequence[_IgnoreFile]) -> None:
     extension = _extension(path)
     name = path.rpartition("/")[2]
+    is_hidden = not listing.is_single_file and "/." in f"/{path}"
     is_known = extension in EXTENSIONS
-    if not (is_known or listing.inclusions.match_file(path)) or name.startswith("~$"):  # Office's lock on an open file
+    is_wanted = (is_known and not is_hidden) or listing.inclusions.match_file(path)
+    if not is_wanted or name.startswith("~$"):  # Office's lock on an open file
         listing.other_extensions[extension or name] += 1
         listing.other_paths.append(path)
     elif reason := _find_skip(listing, path, ignore_files):
         listing.skipped[path] = reason
-    elif extension in OFFICE_EXTENSIONS and not has_office_extra():
-        listing.skipped[path] = Skip.NEEDS_OFFICE
-    elif not is_known and is_binary(listing.root / path):
+    elif not is_known and extension not in WORKBOOK_EXTENSIONS and is_binary(listing.root / path):
         listing.skipped[path] = Skip.BINARY
     else:
         listing.paths.append(path)

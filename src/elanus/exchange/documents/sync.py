@@ -18,7 +18,7 @@ import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
@@ -38,6 +38,8 @@ from elanus.exchange.documents.token_budget import TokenBudget
 from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.proposal import FieldProposal
 from elanus.exchange.reading import read
+from elanus.exchange.reporter import Reporter
+from elanus.exchange.resending import ResendingServer
 from elanus.exchange.stored_state import single_input_embeddings
 from elanus.exchange.supplied_fields import Support, probe_options
 from elanus.exchange.writing import write_table
@@ -181,9 +183,12 @@ class Changes:
 
 
 class PassageStore:
-    """A collection of passages. `row_security` has those arguments of `read`."""
+    """A collection of passages. `row_security` has those arguments of `read`. `reporter` learns why a write waits."""
 
-    def __init__(self, client: Any, collection: str, row_security: Mapping[str, Any]) -> None:
+    def __init__(
+        self, client: Any, collection: str, row_security: Mapping[str, Any], reporter: Reporter | None = None
+    ) -> None:
+        self._server = ResendingServer(client, reporter)
         self._client = client
         self._collection = collection
         self._row_security = {name: value for name, value in row_security.items() if value}
@@ -266,7 +271,8 @@ class PassageStore:
             progress(added_count)
         for spool in (changes.moved, changes.digests) if self.has_digests else (changes.moved,):
             for rows in spool.batches(_KEYS_PER_REQUEST):
-                self._client.upsert(self._collection, rows, partial_update=True, **self._row_security)
+                update = partial(self._client.upsert, self._collection, rows, partial_update=True, **self._row_security)
+                self._server.resend(update)
         for keys in changes.gone.batches(_KEYS_PER_REQUEST):
             self._delete(keys)
 
@@ -285,10 +291,10 @@ class PassageStore:
         return row if self.has_digests else {name: value for name, value in row.items() if name != DIGEST}
 
     def _upsert(self, rows: Sequence[Row]) -> None:
-        self._client.upsert(self._collection, list(map(self._storable, rows)), **self._row_security)
+        self._write(rows, pa.table({}), keeps_outputs=False)
 
     def _delete(self, keys: Sequence[str]) -> None:
-        self._client.delete(self._collection, ids=keys, **self._row_security)
+        self._server.resend(partial(self._client.delete, self._collection, ids=keys, **self._row_security))
 
     def _copy(self, pairs: Sequence[tuple[Row, str]], vectors: Sequence[str], others: Sequence[str]) -> None:
         """Write rows with the `vectors` and `others` of their sources. Without a source, a row is embedded."""
@@ -309,7 +315,9 @@ class PassageStore:
         for name in columns.column_names:
             table = table.append_column(columns.field(name), columns[name])
         options = [KEEP_OUTPUTS] if keeps_outputs else []
-        write_table(self._client, self._collection, table, self._row_security, upsert=True, options=options)
+        write_table(
+            self._client, self._collection, table, self._row_security, upsert=True, options=options, server=self._server
+        )
 
 
 def _literal(value: str | Sequence[str]) -> str:

@@ -100,7 +100,8 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
     const renamed = (original) => kept.find((row) => row.original === original)?.name.value.trim() ?? "";
     const entries = kept.map(({ original, field, column, type, key, nullable }) => {
       const from = field.auto || renamed(original) === column ? "" : column;
-      const isRequired = key.checked || [words.value, embed.value].includes(original);
+      const isNewText = original === words.value && original !== proposal.words;
+      const isRequired = key.checked || isNewText || original === embed.value;
       return [
         renamed(original),
         { ...field, from, type: type.value, key: key.checked, nullable: nullable.checked && !isRequired },

@@ -24,6 +24,8 @@ import { locateHits } from "./hits.js";
 
 const LISTED_MAX = 100;
 const HOVER_DELAY_MS = 80;
+/** A legend with longer names, such as paths, gives each a whole line. */
+const SHORT_NAME_CHARACTERS = 10;
 
 /**
  * @param {Context} context
@@ -122,6 +124,8 @@ export function explorer(context, source, map, search) {
         h("small", "", count(members.length)),
       ),
     );
+    const hasLongNames = found.some(({ name }) => name.length > SHORT_NAME_CHARACTERS);
+    legend.classList.toggle("long-names", hasLongNames);
     fill(legend, entries);
   }
 

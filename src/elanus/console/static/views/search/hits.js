@@ -11,6 +11,8 @@ import { fieldsIn, isText, valueIn } from "../../lib/schema.js";
 import { rowButton } from "../data/row.js";
 import { MARK_END, MARK_START, scoreName } from "./request.js";
 
+/** @typedef {{annsField?: string, data?: unknown}} Searched */
+
 const FACTS_MAX = 3;
 const TEXT_CHARACTERS = 280;
 const PASSAGE_CHARACTERS = 2000;
@@ -98,10 +100,33 @@ function marked(fragment) {
     .map((part, index) => (index % 2 ? h("mark", "", part) : part));
 }
 
+/** @param {unknown} value Return its words in lower case and without accents. Those of JSON's keys are left out. */
+function wordsOf(value) {
+  const text = JSON.stringify(value ?? "").replace(/"(?:[^"\\]|\\.)*":|\\[nrt]/g, " ");
+  const folded = text.normalize("NFD").replace(/\p{M}/gu, "");
+  return folded.toLowerCase().match(/[\p{L}\p{N}]+/gu) ?? [];
+}
+
+/**
+ * Return the extra inputs of a full-text search that have one of its words. The server highlights only the main one.
+ * @param {Collection} collection
+ * @param {Searched[]} searches
+ * @param {Row} row
+ */
+function matchedInputs(collection, searches, row) {
+  const names = searches.flatMap(({ annsField, data }) => {
+    const source = collection.fields.find((field) => field.name === annsField)?.source;
+    if (source?.kind !== "BM25") return [];
+    const wanted = new Set(wordsOf(data));
+    return source.inputs.filter((name) => name !== source.input && wordsOf(row[name]).some((word) => wanted.has(word)));
+  });
+  return [...new Set(names)];
+}
+
 /**
  * @param {Collection} collection
  * @param {Row[]} hits
- * @param {{search?: {annsField: string}[]}} request The body that found them.
+ * @param {Searched & {search?: (Searched & {annsField: string})[]}} request The body that found them.
  * @param {((key: Key) => void) | null} onOpen Null if the user may not read rows.
  * @param {Row[]} [others] The hits of the other setting in a comparison, against which ranks rise or fall.
  */
@@ -131,7 +156,10 @@ export function hitList(collection, hits, request, onOpen, others) {
       h("span", "", field, " ", h("b", "", hit[output] === null ? "no hit" : Number(hit[output]).toPrecision(4))),
     );
     const details = ownScores.length > 0 && h("small", "hit-facts own-scores", ownScores);
-    return h("li", "", h("span", "rank", index + 1), h("div", "", h("div", "row", title, shift), body, details), score);
+    const inputs = matchedInputs(collection, request.search ?? [request], rows[index]);
+    const matched = inputs.length > 0 && h("small", "hit-facts", `Matches in ${inputs.join(", ")}`);
+    const summary = h("div", "", h("div", "row", title, shift), body, matched, details);
+    return h("li", "", h("span", "rank", index + 1), summary, score);
   });
   return h("ol", "hits", items);
 }

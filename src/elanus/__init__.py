@@ -3,6 +3,7 @@
 `elanus.connect("./demo.db")` returns a `pymilvus.MilvusClient` for a local directory or a server's URL, and
 `elanus.connect_async` an `AsyncMilvusClient`. `elanus.address("./demo.db")` returns a directory's URI for libraries
 that create their own client, and `elanus.stop` ends the process that serves it. `elanus serve` runs a server.
+`elanus.import_table` and `elanus.import_documents` create and fill a collection, and `elanus.search_text` searches it.
 `elanus.write` and `elanus.read` transfer pandas, Polars or Arrow tables to and from any Milvus server, and
 `elanus.splits` divides a read among workers.
 """
@@ -15,8 +16,10 @@ from elanus.base import compat
 from elanus.base.errors import ElanusError, InUseError, StorageError, UnavailableError
 
 if TYPE_CHECKING:
+    from elanus.app.library import Imported, import_documents, import_table
     from elanus.client.async_client import AsyncElanusClient
     from elanus.client.sync_client import ElanusClient
+    from elanus.client.text_search import search_text
     from elanus.exchange import read, splits, write
 
 __version__ = "0.7.0"
@@ -24,6 +27,7 @@ __all__ = [
     "AsyncElanusClient",
     "ElanusClient",
     "ElanusError",
+    "Imported",
     "InUseError",
     "StorageError",
     "UnavailableError",
@@ -31,12 +35,19 @@ __all__ = [
     "address",
     "connect",
     "connect_async",
+    "import_documents",
+    "import_table",
     "read",
+    "search_text",
     "splits",
     "stop",
     "write",
 ]
 _LAZY_NAMES = {
+    "Imported": "elanus.app.library",
+    "import_documents": "elanus.app.library",
+    "import_table": "elanus.app.library",
+    "search_text": "elanus.client.text_search",
     "read": "elanus.exchange",
     "splits": "elanus.exchange",
     "write": "elanus.exchange",

@@ -6,19 +6,24 @@ import argparse
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import openpyxl
 import pytest
 
 from elanus.app.cli import main, parser
 from elanus.app.library_reporter import spell_argument
+from elanus.console import worker
+from elanus.console.import_job import ImportJob
 from elanus.exchange import resending
 from elanus.exchange.analyzer_choice import are_hashes, is_foreign, should_fold_accents
 from elanus.exchange.client import MilvusServer, refuse
+from elanus.exchange.documents import parser_process
 from elanus.exchange.documents.extraction import read_document
 from elanus.exchange.documents.listing import scan_documents
 from elanus.exchange.new_collection import text_search_parameters
 from elanus.exchange.notes import Advice, Note, Option, word
 from elanus.exchange.proposal import read_proposal
+from elanus.wire.console.protocol import WorkerReply, WorkerRequest
 from tests.exchange.test_commands import fails, run
 from tests.test_released import COMMANDS
 
@@ -146,3 +151,14 @@ def test_resending_is_safe_and_ends(
     with pytest.raises(Exception, match="down"):
         server.resend(lambda: refuse(code, "down"), is_idempotent=is_idempotent)
     assert resending.RESEND_S <= sum(pauses) < 2 * resending.RESEND_S if is_resent else not pauses
+
+
+def test_errors_with_options_cross_process_borders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    body = {"fileName": "a.csv", "content": b"id;day\n1;01/02/2024\n"}
+    request = msgspec.msgpack.encode(WorkerRequest("read_file", (body, None)))
+    reply = msgspec.msgpack.decode(worker.respond(ImportJob(tmp_path), request), type=WorkerReply)
+    assert reply.refusal.endswith('Pass dates "day-first" or dates "month-first"')
+    Path("a.txt").write_bytes("é\n".encode() * 20 + "é\n".encode("cp1252"))
+    response = parser_process._respond(msgspec.msgpack.encode((b"a.txt", "")))
+    assert "not UTF-8" in msgspec.msgpack.decode(response)

@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from elanus import __version__
 from elanus.app.commands.bucket_files import downloaded
-from elanus.app.library_reporter import LibraryReporter, wording_errors
+from elanus.app.library_reporter import LibraryReporter, spell_argument
 from elanus.app.model_option import advising_on_address, read_model
 from elanus.base.errors import ElanusError
 from elanus.exchange import repetition
@@ -30,7 +30,7 @@ from elanus.exchange.file_readers import TextFileOptions, open_sources
 from elanus.exchange.importing import BadRowsError, has_later_types, reporting_os_errors
 from elanus.exchange.json_tables import list_names
 from elanus.exchange.memory_tables import MemoryTable, read_memory
-from elanus.exchange.notes import Note, Option, warning
+from elanus.exchange.notes import Note, Option, warning, wording_errors
 from elanus.exchange.proposal import FieldChoices, Proposal, TextColumns, field_names, split_columns, survey
 from elanus.exchange.stored_rows import refuse_deletion
 from elanus.exchange.table_detection import RowFault
@@ -326,7 +326,7 @@ def _find_local_store(client: Any) -> Path | None:
 
 @contextmanager
 def _reporting_errors(client: Any) -> Iterator[None]:
-    with wording_errors(), reporting_os_errors(), advising_on_address(_find_local_store(client)):
+    with wording_errors(spell_argument), reporting_os_errors(), advising_on_address(_find_local_store(client)):
         yield
 
 

@@ -10,8 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from elanus.base.errors import ElanusError
-from elanus.exchange.notes import Note, Option, as_note, word
+from elanus.exchange.notes import Option, as_note, word
 from elanus.exchange.reporter import Progress
 
 PROGRESS_AFTER_S: Final = 2.0
@@ -32,18 +31,6 @@ def spell_argument(option: Option) -> str:
     if option.value is True:
         return f"{option.name}=True"
     return f"{option.name}={json.dumps(option.value, ensure_ascii=False)}" if option.value else f"`{option.name}`"
-
-
-@contextmanager
-def wording_errors() -> Iterator[None]:
-    """Let errors name the functions' arguments instead of the command's flags."""
-    try:
-        yield
-    except ElanusError as error:
-        if isinstance(error.message, Note):
-            error.message = word(error.message, spell_argument)
-            error.args = (error.message,)
-        raise
 
 
 class LibraryReporter:

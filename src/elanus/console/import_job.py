@@ -20,13 +20,20 @@ from elanus.exchange.importing import (
     fitted_batches,
 )
 from elanus.exchange.new_collection import collection_body
-from elanus.exchange.notes import NoteKind, Option, as_note, word
+from elanus.exchange.notes import NoteKind, Option, as_note, word, wording_errors
 from elanus.exchange.table_plan import Table, TableChoices, TablePlan
 from elanus.exchange.target import TargetFacts
 from elanus.exchange.writing import write_requests
 from elanus.model.schema import CollectionSchema
 from elanus.nodes.protocols.codec import decode
 from elanus.wire.console.protocol import FileBody, FileReview, ImportPlan
+
+
+def _spell_control(option: Option) -> str:
+    """Return the page's name for an option, or "" if it has no such control."""
+    if option.name not in ("encoding", "separator", "decimal", "dates"):
+        return ""
+    return f'{option.name} "{option.value}"' if option.value else option.name
 
 
 class ImportJob:
@@ -37,6 +44,7 @@ class ImportJob:
         self._batches: Callable[[], Any] = tuple
         self._requests: Iterator[bytes] = iter(())
 
+    @wording_errors(_spell_control)
     def read_file(
         self, provided: dict[str, Any], schema: bytes | None, accepts_extra_inputs: bool = True
     ) -> ImportPlan:
@@ -91,11 +99,6 @@ class ImportJob:
     def next_write(self) -> bytes:
         """Return the next Insert or Upsert message, or no bytes after the last."""
         return next(self._requests, b"")
-
-
-def _spell_control(option: Option) -> str:
-    """Return the page's name for an option, or "" if it has no such control."""
-    return option.name if option.name in ("encoding", "separator") else ""
 
 
 def main() -> None:

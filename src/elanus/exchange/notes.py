@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from enum import Enum, auto
 from typing import NamedTuple, Self, TypeAlias
+
+from elanus.base.errors import ElanusError
 
 
 class Option(NamedTuple):
@@ -73,6 +76,18 @@ def as_note(text: str) -> Note:
 def word(text: str, wording: Wording) -> str:
     """Return a note or a plain string in a front end's wording."""
     return _join(as_note(text).parts, wording)
+
+
+@contextmanager
+def wording_errors(wording: Wording) -> Iterator[None]:
+    """Let errors name a front end's options instead of the command's flags."""
+    try:
+        yield
+    except ElanusError as error:
+        if isinstance(error.message, Note):
+            error.message = word(error.message, wording)
+            error.args = (error.message,)
+        raise
 
 
 def _join(parts: Iterable[str | Option | Advice], wording: Wording) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from importlib.util import find_spec
-from typing import Final
 
 from elanus.model.imports import Groups
 from elanus.nodes.coordinator.jobs.import_files import Listing, find_job_files
@@ -13,9 +12,6 @@ from elanus.objects.import_sources import ImportSources
 async def list_files(sources: ImportSources, groups: Groups) -> Listing:
     """Resolve the names of a request, without what is left out. Raises ImportFailedError."""
     return (await find_job_files(sources, groups)).listing
-
-
-OFFICE_ADVICE: Final = 'the extra `office`: pip install "elanus[office]"'
 
 
 def has_office_extra() -> bool:

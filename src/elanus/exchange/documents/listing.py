@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from pathspec import GitIgnoreSpec
 
 from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.documents.converters import WORKBOOK_EXTENSIONS
+from elanus.exchange.documents.converters import OFFICE_ADVICE, WORKBOOK_EXTENSIONS
 from elanus.exchange.documents.extraction import EXTENSIONS, is_binary
 from elanus.exchange.documents.gitignore import Gitignore, read_gitignore
 from elanus.exchange.json_tables import list_names
@@ -39,7 +39,7 @@ class Skip(StrEnum):
     IGNORED = "named by .gitignore"
     GENERATED = "dependencies or generated copies"
     BINARY = "not text"
-    NEEDS_OFFICE = "unreadable without the extra `office`"
+    NEEDS_OFFICE = f"unreadable without {OFFICE_ADVICE}"
     """No listing has it any more: that extra is always installed."""
 
 

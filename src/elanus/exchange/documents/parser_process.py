@@ -135,4 +135,4 @@ def _respond(request: bytes) -> bytes:
     try:
         return msgspec.msgpack.encode(read_document(Path(os.fsdecode(path)), encoding))
     except UnreadableError as error:
-        return msgspec.msgpack.encode(normalize(error.message))
+        return msgspec.msgpack.encode(normalize(str(error.message)))

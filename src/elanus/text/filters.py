@@ -9,8 +9,7 @@ from __future__ import annotations
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -98,17 +97,27 @@ def chain_filters(filters: Sequence[TokenFilter]) -> TokenFilter:
     return TokenFilter(apply, tuple(package for filter in filters for package in filter.packages))
 
 
-def by_tantivy(make: Callable[[Any], Any]) -> TokenFilter:
-    """Wrap the tantivy filter that `make` creates from tantivy's `Filter` class. tantivy is imported on first use."""
+def by_tantivy(make: Callable[[Any], Any], *, keeps_ascii: bool = False) -> TokenFilter:
+    """Wrap the tantivy filter that `make` creates from tantivy's `Filter` class. tantivy is imported on first use.
 
-    @cache
-    def analyze() -> Callable[[str], list[str]]:
-        import tantivy
+    A filter that `keeps_ascii` is not called for terms that are all ASCII.
+    """
+    idle: list[Any] = []  # An analyzer of tantivy raises an error if a second thread calls it, so each takes its own.
 
-        analyzer = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.raw()).filter(make(tantivy.Filter)).build()
-        return cast("Callable[[str], list[str]]", analyzer.analyze)
+    def analyze(term: str) -> Sequence[str]:
+        if keeps_ascii and term.isascii():
+            return (term,)
+        try:
+            analyzer = idle.pop()
+        except IndexError:
+            import tantivy
 
-    return expansion_filter(lambda term: analyze()(term), ("tantivy",))
+            analyzer = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.raw()).filter(make(tantivy.Filter)).build()
+        terms: list[str] = analyzer.analyze(term)
+        idle.append(analyzer)
+        return terms
+
+    return expansion_filter(analyze, ("tantivy",))
 
 
 # --- filters that are named by a string -----------------------------------------------------------------------------
@@ -152,7 +161,7 @@ arabic_normalized: Final = expansion_filter(lambda term: (term.translate(_ARABIC
 
 NAMED: Final[Mapping[str, TokenFilter]] = {
     "lowercase": lowercase,
-    "asciifolding": by_tantivy(lambda library: library.ascii_fold()),
+    "asciifolding": by_tantivy(lambda library: library.ascii_fold(), keeps_ascii=True),
     "alphanumonly": _matching("^[0-9A-Za-z]+$"),
     "cncharonly": _matching(r"\p{Han}"),
     "cnalphanumonly": chinese_alphanumeric,

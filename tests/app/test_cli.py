@@ -64,6 +64,7 @@ class Empty(BaseHTTPRequestHandler):
 def test_help_explains_every_option() -> None:
     (commands,) = (action for action in parser()._actions if isinstance(action, argparse._SubParsersAction))
     assert set(commands.choices) == {
+        *("list", "drop"),
         "milvus",
         "leases",
         "jobs",

@@ -916,7 +916,7 @@ def adapt_proposal(
 
 def describe_field(field: FieldSchema, column: str) -> FieldProposal:
     """Return the proposal that fills an existing field from a column."""
-    return FieldProposal(
+    plain = FieldProposal(
         field.data_type.name,
         source=column if column != field.name else "",
         key=field.is_primary,
@@ -924,9 +924,11 @@ def describe_field(field: FieldSchema, column: str) -> FieldProposal:
         dim=field.dimension,
         element=field.element_type.name if field.data_type is DataType.ARRAY else "",
         element_nullable=field.element_nullable,
-        max_length=field.max_length,
-        max_capacity=field.max_capacity,
     )
+    # A default is left out of the printed proposal only if it was never set.
+    limits = {"max_length": field.max_length, "max_capacity": field.max_capacity}
+    changed = {name: value for name, value in limits.items() if value != getattr(plain, name)}
+    return msgspec.structs.replace(plain, **changed)
 
 
 def _match_fields(

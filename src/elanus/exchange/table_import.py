@@ -173,10 +173,11 @@ class TableImport:
         if self._target.row_security.get("rls_principal"):
             return None  # Its policies may hide rows.
         stored = StoredRows(self._target.client, schema, self._target.row_security)
-        total = stored.count()
-        replaced = stored.count(self.plan.keys.distinct) if total and self._upserts else 0
-        added = self._count_added(stored.count_keys(self.plan.keys.distinct) if replaced else 0)
-        return RowCounts(added, replaced, max(0, total - replaced))
+        keys, total = self.plan.keys.distinct, stored.count()
+        replaced = key_count = stored.count_keys(keys) if total and self._upserts else 0
+        if 0 < key_count < total:  # Inserts may have stored a key several times, and an upsert replaces all its rows.
+            replaced = stored.count(keys)
+        return RowCounts(self._count_added(key_count), replaced, max(0, total - replaced))
 
     def _find_others(self, schema: CollectionSchema) -> RowCounts:
         self._others = others = OtherRows(schema, self._target.row_security)

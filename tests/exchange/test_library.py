@@ -23,6 +23,8 @@ from tools.tiny_models import write_lookup
 
 import elanus
 from elanus.app import library_reporter
+from elanus.exchange.client import MilvusServer
+from elanus.wire.proto.messages import messages
 from tests.exchange.test_commands import run
 from tests.support.servers import LocalServer
 
@@ -173,6 +175,13 @@ def test_keys_notes_and_progress(
         elanus.import_table(client, "rows", [{"id": 1, "item": "oil"}])
     with pytest.raises(TypeError):
         elanus.import_table(client, "rows", iter([{"item": "oil"}]))
+
+
+def test_a_server_without_functions_gets_no_default_full_text_search(client: MilvusClient, monkeypatch: Any) -> None:
+    old_milvus = messages().ServerInfo(build_tags="v2.3.5")
+    monkeypatch.setattr(MilvusServer, "_read_server_info", lambda _: old_milvus)
+    elanus.import_table(client, "rows", [{"id": 1, "text": "A kettle that whistles", "vector": [1, 2]}])
+    assert not client.describe_collection("rows")["functions"]
 
 
 def test_concurrent_first_calls_store_each_key_once(client: MilvusClient) -> None:

@@ -7,6 +7,7 @@ for a client from `elanus.connect`, finds a live embedded server.
 from __future__ import annotations
 
 import inspect
+import re
 import time
 from collections.abc import Mapping
 from operator import attrgetter, methodcaller
@@ -119,6 +120,11 @@ class MilvusServer:
     def is_elanus(self) -> bool:
         """Return whether the server is Elanus, later than 0.3."""
         return bool(self._read_server_info().git_commit.startswith("elanus "))
+
+    def has_functions(self) -> bool:
+        """Return False for Milvus before 2.5, which drops the functions of a new collection without an error."""
+        version = re.match(r"v?(\d+)\.(\d+)", self._read_server_info().build_tags)
+        return version is None or (int(version[1]), int(version[2])) >= (2, 5)
 
     def accepts_extra_inputs(self) -> bool:
         """Return whether a new function may have `extra_input_fields`."""

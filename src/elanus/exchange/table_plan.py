@@ -122,8 +122,10 @@ class TablePlan:
 
     def _fit_to_server(self, proposal: Proposal, facts: TargetFacts) -> tuple[Proposal, list[str]]:
         notes: list[str] = []
-        if proposal.words and proposal.has_placeholder and self._choices.guesses.words and not facts.is_elanus:
-            proposal = proposal.without_words()  # Not every Milvus has BM25, or takes nulls in its input.
+        # Not every Milvus has BM25, or takes the nulls that a table with the placeholder keeps.
+        may_refuse_words = not facts.has_functions or (proposal.has_placeholder and not facts.is_elanus)
+        if may_refuse_words and self._choices.guesses.words and proposal.has_vectors:
+            proposal = proposal.without_words()
         if self.is_model_guessed(proposal):
             notes.append(describe_multilingual(proposal.collection))
         if proposal.embed:

@@ -17,6 +17,7 @@ class TargetFacts(NamedTuple):
     schema: CollectionSchema | None = None
     accepts_extra_inputs: bool = True
     is_elanus: bool = True
+    has_functions: bool = True
 
 
 class ImportTarget:
@@ -54,4 +55,5 @@ class ImportTarget:
         """Ask the server, unless it does not exist yet."""
         if self._is_new_store or self.schema is not None:  # An existing collection keeps its functions.
             return TargetFacts(self.schema)
-        return TargetFacts(None, self.server.accepts_extra_inputs(), self.server.is_elanus())
+        server, is_elanus = self.server, self.server.is_elanus()
+        return TargetFacts(None, server.accepts_extra_inputs(), is_elanus, is_elanus or server.has_functions())

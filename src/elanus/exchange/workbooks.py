@@ -10,6 +10,7 @@ from typing import Any, Final
 import numpy as np
 
 from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.notes import Advice, Option, warning
 from elanus.exchange.table_detection import Block
 
 _WITH_FORMATS: Final = (".xlsx", ".xlsm")
@@ -23,10 +24,8 @@ def read_sheet(path: str, notes: list[str], sheet: str = "") -> Block:
 
     `sheet` is a name, or else a number from 1. Raises UnreadableError.
     """
-    try:
-        from python_calamine import CalamineError, CalamineWorkbook
-    except ImportError:
-        raise UnreadableError(f"{path}: spreadsheets need a package: pip install 'elanus[sheets]'") from None
+    from python_calamine import CalamineError, CalamineWorkbook
+
     try:
         book = CalamineWorkbook.from_path(path)
         sheets = {name: book.get_sheet_by_name(name).to_python(skip_empty_area=False) for name in book.sheet_names}
@@ -41,7 +40,9 @@ def read_sheet(path: str, notes: list[str], sheet: str = "") -> Block:
     if chosen not in filled:
         raise UnreadableError(f"{path}: the sheet {chosen} is empty; the sheets with values are {others}")
     if others and not sheet:
-        notes.append(f"only the sheet {chosen} is read, not {others}; --sheet chooses another")
+        notes.append(
+            warning(f"only the sheet {chosen} is read, not {others}", Advice("; ", Option("sheet"), " chooses another"))
+        )
     rows = [[_cell(value) for value in row] for row in sheets[chosen]]
     notes += _apply_formats(path, chosen, rows)
     return Block(np.arange(1, len(rows) + 1), rows)
@@ -71,10 +72,8 @@ def _apply_formats(path: str, sheet: str, rows: list[list[str]]) -> list[str]:
     unread = "number formats are not read, so a code that is shown with leading zeros arrives without them"
     if not path.lower().endswith(_WITH_FORMATS):
         return [f"{unread}; save the file as .xlsx or .csv to keep them"]
-    try:
-        import openpyxl
-    except ImportError:
-        return [f"{unread}; pip install 'elanus[sheets]' to keep them"]
+    import openpyxl
+
     without_result: dict[int, str] = {}
     with warnings.catch_warnings(action="ignore"), open(path, "rb") as file:  # It warns of features that it drops.
         cells = openpyxl.load_workbook(file, read_only=True)[sheet]

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import json
 from collections.abc import Iterator
 from typing import Any, Final
 
+from elanus.app.commands.connection_args import format_source
 from elanus.base.errors import ElanusError
-from elanus.exchange.analyzer_choice import ANALYZERS
+from elanus.exchange import repetition
 from elanus.exchange.proposal import Proposal
-from elanus.functions.parameters import lowercase_keys
-from elanus.model.schema import ANALYZER_PARAMS, CollectionSchema, FunctionSchema
-from elanus.model.types import FunctionType
+from elanus.model.schema import CollectionSchema
 
 _DEFINING_OPTIONS: Final = ("embed", "words", "analyzer", "metric")
 
@@ -21,16 +19,17 @@ def check_repetition(client: Any, args: argparse.Namespace, proposal: Proposal, 
     """Raise ElanusError if such an option is given, unless the options made the collection and the rows have keys."""
     option = next((name for name in _DEFINING_OPTIONS if getattr(args, name)), None)
     if option is None:
+        # `--schema` describes a new collection, but a function's parameters also say where the texts may go.
+        for other in repetition.compare_models(schema, proposal.model) if isinstance(proposal.model, dict) else ():
+            raise ElanusError(f"{proposal.collection} exists already, with {other}; name a new collection with --into")
         return
     reason = next(_find_differences(client, args, proposal, schema), None)
     if reason is None:
         return
-    database = f", db_name={json.dumps(args.database)}" if args.database else ""
-    connection = f"elanus.connect({json.dumps(args.to, ensure_ascii=False)}{database})"
     raise ElanusError(
         f"{proposal.collection} exists already: --{option} is for a new collection, see --into. This import does not "
-        f"repeat the first, since {reason}. To add the rows, leave out the option. To start again, drop the collection "
-        f'in `elanus ui`, or in Python with {connection}.drop_collection("{schema.name}")'
+        f"repeat the first, since {reason}. To add the rows, leave out the option. To start again, drop the "
+        f"collection: elanus drop {schema.name} {format_source(args, args.to)}"
     )
 
 
@@ -40,38 +39,25 @@ def _find_differences(
     """Yield each reason why the import would not just replace the rows of a collection like the proposed one."""
     if args.schema:
         yield "--schema replaces that option"
-    key_name, key = proposal.key
-    if key.auto or schema.primary.auto_id or key_name != schema.primary.name:
-        yield "the file does not have the collection's keys, so its rows would be there twice"
-    generated = {name for function in schema.functions for name in function.output_field_names}
-    for field in schema.fields:
-        if field.name not in generated and field.name not in proposal.fields and not field.is_dynamic:
-            yield f"the file has no column for the field {field.name}, whose values would be lost"
-    counters = _list_functions(schema, FunctionType.BM25)
-    embeddings = _list_functions(schema, FunctionType.TEXT_EMBEDDING)
+    has_keys = not schema.primary.auto_id and schema.primary.name not in repetition.find_missing_fields(
+        schema, proposal
+    )
+    if not has_keys and not getattr(args, "delete_others", False):
+        yield "the file does not have the collection's keys, so its rows would be there twice without --delete-others"
+    for name in repetition.find_missing_fields(schema, proposal):
+        yield f"the file has no column for the field {name}, whose values would be lost"
+    yield from (f"the collection has {other}" for other in _compare_options(client, args, proposal, schema))
+
+
+def _compare_options(
+    client: Any, args: argparse.Namespace, proposal: Proposal, schema: CollectionSchema
+) -> Iterator[str]:
     if args.embed or args.words:
-        embedded = [(*proposal.extra_embed, proposal.embed)] if proposal.embed else []
-        indexed = [(*proposal.extra_words.get(name, ()), name) for name in proposal.analyzers]
-        for option, functions, proposed in (("--embed", embeddings, embedded), ("--words", counters, indexed)):
-            existing = [function.source_names for function in functions]
-            if sorted(existing) != sorted(proposed):
-                spelled = " ".join(f"{option} {','.join(names)}" for names in existing)
-                yield f"the collection has {spelled}" if existing else f"the collection has no {option}"
-    for function in embeddings if args.embed else ():
-        model = lowercase_keys(function.params).get("model_name", "")
-        if model.lower() != proposal.model_parameters["model_name"].lower():
-            yield f"the collection has the model {model}"
+        yield from repetition.compare_embedded(schema, proposal)
+        yield from repetition.compare_indexed(client, schema, proposal)
+    if args.embed and getattr(args, "model", None):
+        yield from repetition.compare_models(schema, proposal.model)
     if args.analyzer:
-        texts = [field for field in schema.fields if any(field.name in bm25.input_field_names for bm25 in counters)]
-        analyzers = [json.loads(field.type_params.get(ANALYZER_PARAMS) or "{}") for field in texts]
-        if not analyzers or any(analyzer != ANALYZERS[args.analyzer] for analyzer in analyzers):
-            yield "the collection has another analyzer"
+        yield from repetition.compare_analyzer(schema, args.analyzer)
     if args.metric:
-        indexes = (client.describe_index(schema.name, name) for name in client.list_indexes(schema.name))
-        metrics = {index["field_name"]: index.get("metric_type") for index in indexes}
-        if any(field.metric and metrics.get(name) != field.metric for name, field in proposal.fields.items()):
-            yield "the collection has another metric"
-
-
-def _list_functions(schema: CollectionSchema, function_type: FunctionType) -> list[FunctionSchema]:
-    return [function for function in schema.functions if function.function_type == function_type]
+        yield from repetition.compare_metric(client, schema, proposal)

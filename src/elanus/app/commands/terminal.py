@@ -24,11 +24,6 @@ def print_note(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 
-def count_of(count: int, noun: str) -> str:
-    """Return a count with its noun, such as `1 row` or `1,200 rows`."""
-    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
-
-
 @contextmanager
 def progress_bar(title: str, total: int | None = None, unit: str = "rows") -> Iterator[Callable[[int], None]]:
     """Show a progress bar with count, rate and remaining time, if standard error is a terminal."""
@@ -49,15 +44,27 @@ def progress_bar(title: str, total: int | None = None, unit: str = "rows") -> It
         yield lambda count: progress.update(task, completed=count)
 
 
-def confirm_import(question: str) -> bool:
-    """Ask the user, and say so if the answer is no. Raises ElanusError without a terminal."""
+def ask(question: str, advice: str) -> bool:
+    """Return whether the user answers yes. Raises ElanusError with the `advice` without a terminal."""
     if not sys.stdin.isatty():
-        raise ElanusError(
-            "cannot ask for confirmation without a terminal; pass --yes to import or --dry-run to preview"
-        )
+        raise ElanusError(f"cannot ask for confirmation without a terminal; {advice}")
     sys.stderr.write(f"{question} [y/N] ")
     sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() in ("y", "yes"):
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def confirm_import(question: str) -> bool:
+    """Like `ask`, and say so if the answer is no."""
+    if ask(question, "pass --yes to import or --dry-run to preview"):
         return True
     print_note("Nothing was written.")
     return False
+
+
+class TerminalReporter:
+    """The `Reporter` of `elanus import`."""
+
+    progress = staticmethod(progress_bar)
+
+    def note(self, text: str) -> None:
+        print_note(escape_controls(text))

@@ -9,7 +9,7 @@ COPY pyproject.toml README.md LICENSE ./
 COPY src src
 # pip compiles the bytecode. Without it, every start on a read-only file system would take three times the CPU.
 # A container's cache is empty at each start, so the graph kernel is compiled into the image too.
-ARG EXTRAS=cluster,icu,japanese,kafka,languages,office,oidc,pinyin,pulsar,sheets,stopwords,tracing
+ARG EXTRAS=cluster,icu,japanese,kafka,languages,oidc,pinyin,pulsar,stopwords,tracing
 RUN python -m venv /opt/elanus \
     && /opt/elanus/bin/pip install --no-cache-dir --compile ".[${EXTRAS}]" \
     && /opt/elanus/bin/python -m elanus.index.native --in-package

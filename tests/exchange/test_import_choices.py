@@ -15,7 +15,7 @@ from elanus.app.library_reporter import spell_argument
 from elanus.console import worker
 from elanus.console.import_job import ImportJob
 from elanus.exchange import resending
-from elanus.exchange.analyzer_choice import are_hashes, is_foreign, should_fold_accents
+from elanus.exchange.analyzer_choice import analyzer_parameters, are_hashes, is_foreign, should_fold_accents
 from elanus.exchange.client import MilvusServer, refuse
 from elanus.exchange.documents import parser_process
 from elanus.exchange.documents.extraction import read_document
@@ -23,6 +23,7 @@ from elanus.exchange.documents.listing import scan_documents
 from elanus.exchange.new_collection import text_search_parameters
 from elanus.exchange.notes import Advice, Note, Option, word
 from elanus.exchange.proposal import read_proposal
+from elanus.text.analyzer import make_analyzer
 from elanus.wire.console.protocol import WorkerReply, WorkerRequest
 from tests.exchange.test_commands import fails, run
 from tests.test_released import COMMANDS
@@ -41,6 +42,8 @@ SECRET = "sk-s3cret"
         (["Amélie", "Léon", "Goiânia", "Die Hard"], False),
         (["The café serves crème brûlée to the guests with a view of the sea"], False),
         (["TR-3197", "kettle steel 1.7l"], False),
+        (["Frying pan non stick", "Paper towels 6 per pack", "Smith et al"], False),
+        (["iced café", "jalapeño poppers", "potato purée"], False),
         ([], False),
     ],
 )
@@ -51,6 +54,22 @@ def test_only_evidence_makes_a_table_foreign(texts: list[str], expected: bool) -
 def test_accents_stay_where_most_words_have_one() -> None:
     assert should_fold_accents(["Goiânia do Norte"]) and should_fold_accents([])
     assert not should_fold_accents(["Ấm đun nước dùng để pha trà"])
+
+
+@pytest.mark.parametrize(
+    ("language", "words"),
+    [
+        ("french", "installée installer installé"),
+        ("french", "Amélie amelie"),
+        ("portuguese", "informação informações"),
+        ("portuguese", "Goiânia goiania"),
+        ("spanish", "García garcia"),
+        ("english", "Beyoncé beyonce"),
+    ],
+)
+def test_folding_keeps_the_forms_of_a_word_together(language: str, words: str) -> None:
+    analyzer = make_analyzer(analyzer_parameters(language, folds_accents=True))
+    assert len(set(analyzer.terms(words))) == 1
 
 
 def test_hashes_are_no_codes() -> None:
@@ -132,6 +151,7 @@ def test_include_reads_workbooks_and_the_hidden_files_that_it_names(tmp_path: Pa
     assert scan_documents(str(tmp_path), None).paths == ["a.md"]
     listed = scan_documents(str(tmp_path), None, include=["*.xlsx", ".github/**", ".*"])
     assert listed.paths == [".github/ci.yml", "a.md", "stock.xlsx"]
+    assert scan_documents(str(tmp_path), None, include=["*.yml", "!/.github/other.yml"]).paths == ["a.md"]
     sections = read_document(tmp_path / "stock.xlsx").sections
     assert any("quince" in line.text for section in sections for line in section.lines)
 

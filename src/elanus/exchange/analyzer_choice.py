@@ -47,21 +47,30 @@ _FOLDED_ANALYZERS: Final[dict[str, dict[str, Any]]] = {
         language: {"tokenizer": STANDARD, "filter": [*_FOLDING, {"type": "stemmer", "language": language}]}
         for language in _FUNCTION_WORDS
     },
+    **{
+        language: {"tokenizer": STANDARD, "filter": [*ANALYZERS[language]["filter"], "asciifolding"]}
+        for language in ("french", "portuguese")
+    },
     "icu": {"tokenizer": "icu", "filter": ["removepunct", *_FOLDING]},
 }
-"""The same without accents. Folding comes first, since a stemmer does not know a word that lacks its accents."""
+"""The same without accents. Folding comes first, so that a word has one stem however it is typed.
+
+French and Portuguese are stemmed first, since their commonest endings have accents: -ée, -ção.
+"""
 _FOLDED_ANALYZERS["english"]["filter"].append({"type": "stop", "stop_words": ["_english_"]})
 _ACCENTED: Final = re.compile("[\u00c0-\u024f\u1e00-\u1eff]")
 """The Latin letters beyond ASCII."""
 _ACCENTED_WORD_SHARE_MAX: Final = 2 / 3
 """Above it, as in Vietnamese, the accents are what tells words apart."""
-_NAME_PARTICLES: Final = frozenset(
-    "van von der den zu da do dos del della di le les du des el los las y al".split()  # noqa: SIM905
+_ALSO_IN_ENGLISH: Final = frozenset(
+    "van von der den zu da do dos del della di le les du des el los las y al non per et con die met pour".split()  # noqa: SIM905
 )
-"""Function words that an English table has in names, such as Los Angeles."""
+"""Function words that an English table has too, as words of its own or in names such as Los Angeles."""
 _FOREIGN_LETTER_SHARE_MIN: Final = 0.3
 _FOREIGN_WORD_SHARE_MIN: Final = 0.05
 _FOREIGN_WORDS_MIN: Final = 2
+_LOANWORDS_MAX: Final = 12
+"""So many words such as café and jalapeño are no evidence without a function word."""
 _UNSPACED_SCRIPTS: Final = (
     ("japanese", re.compile("[\u3040-\u30ff]")),
     ("korean", re.compile("[\uac00-\ud7a3]")),
@@ -177,10 +186,11 @@ def is_foreign(texts: Sequence[str]) -> bool:
         return True
     lower_case = set(filter(str.islower, re.findall(r"[^\W\d_]+", " ".join(texts))))
     known = {word for language, common in _FUNCTION_WORDS.items() if language != "english" for word in common.split()}
-    signs = {word for word in lower_case if word in known or _ACCENTED.search(word)} - _NAME_PARTICLES
+    signs = {word for word in lower_case if word in known or _ACCENTED.search(word)} - _ALSO_IN_ENGLISH
     count = sum(word in signs for word in words)
     is_frequent = count >= _FOREIGN_WORD_SHARE_MIN * len(words) and count > _count_function_words(words)["english"]
-    return is_frequent and len(signs) >= _FOREIGN_WORDS_MIN
+    may_be_loanwords = all(word not in known and max(word) <= "\xff" for word in signs)
+    return is_frequent and len(signs) >= (_LOANWORDS_MAX + 1 if may_be_loanwords else _FOREIGN_WORDS_MIN)
 
 
 def _words(texts: Sequence[str]) -> list[str]:

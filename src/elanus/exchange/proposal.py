@@ -530,8 +530,9 @@ def _add_placeholder(proposal: Proposal) -> Proposal:
 
 
 def _add_default_words(proposal: Proposal, found: SurveyResult, *, is_literal: bool, must_have: bool) -> Proposal:
-    """Choose the main text field, if there is one. Unless it `must_have` one, that is no column of hashes.
+    """Choose the main text field, if there is one.
 
+    A column of hashes is the last resort of a table that `must_have` one, or has nothing else to search.
     A table of short values is a table first: it keeps its nulls, and has a vector field without its full-text search.
     """
     surveys = _surveys(proposal, found)
@@ -550,7 +551,7 @@ def _add_default_words(proposal: Proposal, found: SurveyResult, *, is_literal: b
         if name in searchable
     ]
     main = max(short, key=lambda name: (name in others, measure_wordiness(strings[name].sample)), default="")
-    if not main and must_have:
+    if not main and (must_have or not proposal.has_vectors):
         main = _choose_text_field(others)
     return msgspec.structs.replace(proposal if proposal.has_vectors else _add_placeholder(proposal), words=main)
 

@@ -115,7 +115,8 @@ def scan_documents(
     exclusions, inclusions = _parse_patterns("exclude", exclude), _parse_patterns("include", include)
     if path.is_dir():
         listing = Listing(path.resolve(), exclusions=exclusions, inclusions=inclusions)
-        _walk(listing, store, {name for pattern in include for name in pattern.split("/")})
+        named = {name for pattern in include if not pattern.startswith("!") for name in pattern.split("/")}
+        _walk(listing, store, named)
     else:
         listing = Listing(path.parent.resolve(), is_single_file=True, exclusions=exclusions, inclusions=inclusions)
         _add_file(listing, path.name, ())

@@ -356,6 +356,18 @@ def test_a_rate_limit_on_every_call_keeps_the_batch_size(server: ModelServer, fa
     with_models(work, server.origin)
 
 
+def test_a_rate_limit_that_ends_before_the_probe_keeps_the_batch_size(server: ModelServer) -> None:
+    server.faults += [Fault(429, "busy")] * 4
+    embedded(server, list("abcd"))
+    assert [len(call.body["input"]) for call in server.calls[4:]] == [1, 4]
+
+
+def test_a_lack_of_quota_that_names_a_delay_is_waited_for(server: ModelServer) -> None:
+    server.faults += [Fault(429, json.dumps({"error": {"code": "insufficient_quota"}}), {"Retry-After": "2"})]
+    embedded(server, ["a", "b"])
+    assert len(server.calls) == 2
+
+
 def test_an_account_without_credit_is_refused_at_once(server: ModelServer) -> None:
     server.faults += [Fault(429, json.dumps({"error": {"message": "no credit", "code": "insufficient_quota"}}))]
     with pytest.raises(ProviderRefusedError, match=r"429 no credit$"):

@@ -203,16 +203,21 @@ class Embedder:
     async def _call_or_halve(self, batch: list[str]) -> Vectors:
         """Embed documents. Raises BatchTooLargeError if a model that works cannot take so many now."""
         limits = self.context.batch_limits
-        if limits.allows(self.identity, len(batch)):
+        has_met_limit = False
+        while limits.allows(self.identity, len(batch)):
             try:
                 return await self._call_or_blame(batch)
-            except (ProviderTimeoutError, ProviderLimitError):
+            except (ProviderTimeoutError, ProviderLimitError) as error:
                 if len(batch) == 1:
                     raise
+                # A limit on requests may end between the batch and the probe, so the batch gets a second chance.
+                is_too_large = has_met_limit or isinstance(error, ProviderTimeoutError)
+                has_met_limit = True
             # If a concurrent batch has lowered the limit, a second probe would only wait behind its halves.
             if limits.allows(self.identity, len(batch)):
                 await self._probe()
-                limits.halve(self.identity, len(batch))
+                if is_too_large:
+                    limits.halve(self.identity, len(batch))
         raise BatchTooLargeError(f"the model cannot take {len(batch)} texts at once")
 
     async def _call_or_blame(self, batch: list[str]) -> Vectors:

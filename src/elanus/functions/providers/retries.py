@@ -45,6 +45,8 @@ _REFUSED_KEY: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _RETRY_DELAY: Final = re.compile(r'"retryDelay"\s*:\s*"(\d+(?:\.\d+)?)s"')
 _NO_CREDIT: Final = re.compile(r'"(?:type|code)"\s*:\s*"insufficient_quota"')
 """OpenAI sends this with status 429, though no wait cures it."""
+_THROTTLES_WITH_NO_CREDIT: Final = ".aliyuncs.com"
+"""Alibaba's servers send the same for a limit on tokens a minute."""
 
 
 class ProviderTimeoutError(FunctionUnavailableError):
@@ -133,7 +135,7 @@ class ProviderCalls:
             _STATUS_HINTS.of(provider.name, str(response.status)).inc()
             if response.status == HTTPStatus.OK:
                 return response.value  # type: ignore[return-value]  # `read` has made it
-            if not is_retryable_status(response.status) or _NO_CREDIT.search(response.text):
+            if not is_retryable_status(response.status) or _lacks_credit(provider, response):
                 refusal = ProviderRefusedError(failure(provider, response))
                 refusal.http_status = response.status
                 raise refusal
@@ -222,3 +224,8 @@ async def run_bounded(count: int, at_once: int, call: Callable[[int], Awaitable[
 
     await run_concurrently((partial(run, number) for number in range(count)), min(count, at_once))
     return [responses[number] for number in range(count)]
+
+
+def _lacks_credit(provider: Provider, response: HttpResult[Any]) -> bool:
+    may_end = bool(response.retry_after) or provider.origin.endswith(_THROTTLES_WITH_NO_CREDIT)
+    return not may_end and _NO_CREDIT.search(response.text) is not None

@@ -152,6 +152,12 @@ class MultiVectors:
         return np.frombuffer(data, dtype, count * self._width, first).reshape(count, self._width)
 
     @cached_property
+    def _squares(self) -> Floats:
+        step = max(1, BLOCK_FLOATS // self._width)
+        blocks = (self._filled[start : start + step] for start in range(0, len(self._filled), step))
+        return np.concatenate([squared_norms(as_float32(block)) for block in blocks])
+
+    @cached_property
     def elements(self) -> Vectors | BinaryVectors:
         """All rows' vectors as one flat column, for element-level search. `rows_of` maps an element back to its row."""
         if self._is_binary:
@@ -195,18 +201,24 @@ class MultiVectors:
         choose_best = np.maximum if metric.larger_is_better else np.minimum
         scores = np.empty(len(chosen), np.float32)
         block_size = BLOCK_FLOATS // max(self._width, len(prepared))
+        is_scan = 2 * len(chosen) > len(self)  # Rescoring must not read the whole column for its norms.
+        all_squares = self._squares if is_scan and INNER_METRICS.get(metric) in (Metric.COSINE, Metric.L2) else None
         for part, elements, starts in split_into_blocks(self.bounds, chosen, block_size):
             block = self._filled[elements] if isinstance(elements, slice) else self._filled.take(elements, axis=0)
-            best = choose_best.reduceat(self._pairs(prepared, metric, block), starts, axis=1)
+            squares = None if all_squares is None else all_squares[elements]
+            best = choose_best.reduceat(self._pairs(prepared, metric, block, squares), starts, axis=1)
             scores[part] = best.sum(axis=0, dtype=np.float64)
         return ScoredRows(chosen, scores)
 
-    def _pairs(self, prepared: Floats, metric: Metric, block: Stored) -> Floats:
-        """Return the score of each of one query's vectors with each stored vector in `block`, as (query, block)."""
+    def _pairs(self, prepared: Floats, metric: Metric, block: Stored, squares: Floats | None) -> Floats:
+        """Return the score of each of one query's vectors with each stored vector in `block`, as (query, block).
+
+        `squares` are the block's squared norms, if they are known.
+        """
         match metric:
             case Metric.MAX_SIM | Metric.MAX_SIM_COSINE:
                 vectors = as_float32(block)
-                squares = squared_norms(vectors)
+                squares = squared_norms(vectors) if squares is None else squares
                 if not SAFE_SQUARE_MIN < squares.min() <= squares.max() < SAFE_SQUARE_MAX:
                     return np.asarray(prepared @ normalize(vectors).T)
                 return np.asarray(prepared @ vectors.T / np.sqrt(squares))
@@ -214,8 +226,9 @@ class MultiVectors:
                 return np.asarray(prepared @ as_float32(block).T)
             case Metric.MAX_SIM_L2:
                 vectors = as_float32(block)
-                squares = squared_norms(vectors) + squared_norms(prepared)[:, None]
-                return np.asarray(np.maximum(squares - 2 * (prepared @ vectors.T), 0))
+                squares = squared_norms(vectors) if squares is None else squares
+                sums = squares + squared_norms(prepared)[:, None]
+                return np.asarray(np.maximum(sums - 2 * (prepared @ vectors.T), 0))
             case Metric.MAX_SIM_HAMMING | Metric.MAX_SIM_JACCARD:
                 column = BinaryVectors(block)
                 inner = INNER_METRICS[metric]

@@ -76,6 +76,8 @@ If a query needs more, the quantized scores are too inaccurate, and the segment 
 """
 DIRECT_BYTES_MAX: Final = 2 * MIB
 """The most bytes of one segment's passing vectors that are fetched directly, without estimates."""
+DIRECT_BYTES_FACTOR: Final = 3
+"""More are fetched directly if rescoring would fetch one in this many of their blocks, as for a large k or a batch."""
 CODE_BYTES_PER_REQUEST: Final = 512 * KIB
 """Fetching this many bytes of codes counts as one request, since it takes as long as a request for one vector."""
 
@@ -142,15 +144,18 @@ class RescoringPlanner(IndexPlanner):
 
     def prefers_direct_fetch(self, request: VectorSearch, mask: RowMask | None, segment_count: int) -> bool:
         vectors = self.vectors
-        if vectors.is_local or mask is None:
+        if vectors.is_local:
             return False
-        scans_every_row = mask.count >= SPARSE_SHARE * mask.row_count
-        if scans_every_row or mask.count * vectors.dimension > DIRECT_BYTES_MAX:  # A value has a byte or more.
-            return False
-        direct = vectors.measure_fetch(mask.rows)
+        listed = mask if mask is not None and mask.count < SPARSE_SHARE * mask.row_count else None  # Else all are read.
+        scanned_count = len(vectors) if listed is None else listed.count
         rescored_count = len(request.queries) * _count_first_rows(request.k) / segment_count
+        is_comparable = vectors.fetch_us(scanned_count) <= DIRECT_BYTES_FACTOR * vectors.fetch_us(rescored_count)
+        may_be_small = listed is not None and scanned_count * vectors.dimension <= DIRECT_BYTES_MAX
+        if not (is_comparable or may_be_small):
+            return False
+        direct = vectors.measure_fetch(np.arange(scanned_count) if listed is None else listed.rows)
         estimated_requests = rescored_count + self._absent_code_bytes / CODE_BYTES_PER_REQUEST
-        return direct.request_count <= estimated_requests and direct.size_bytes <= DIRECT_BYTES_MAX
+        return direct.request_count <= estimated_requests and (is_comparable or direct.size_bytes <= DIRECT_BYTES_MAX)
 
 
 def plan_rescored(estimator: Estimator, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:

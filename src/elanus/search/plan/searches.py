@@ -25,6 +25,7 @@ from elanus.index.contract import RowMask
 from elanus.index.planner import VectorSearch
 from elanus.index.plans import IndexPlanner
 from elanus.index.post_filter import as_planning
+from elanus.index.range_plans import SHALLOW_DEPTHS
 from elanus.model.columns import Column
 from elanus.model.read_shape import check_plan
 from elanus.model.reads import Grouping, Hits, QueryResult, VectorQuery
@@ -182,6 +183,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if not (planner.needs_estimates or (self.are_vectors_on_disk and not is_range)) or request.is_exact:
             return False
         ranks_by_distance = vector.is_plain or (vector.grouping is not None and not is_range)
+        if is_range:  # It often has far fewer rows than its limit.
+            request = request.for_queries(request.queries, min(request.k, SHALLOW_DEPTHS[0]))
         return ranks_by_distance and not planner.prefers_direct_fetch(request, mask, len(self.readers))
 
     def _hold_top_k(self, source: Source, budget: LoopBudget) -> Steps[bool]:

@@ -137,10 +137,13 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         """Return the rows that may be among the source's k nearest, with scores estimated from quantized vectors."""
         codes = source.scorer.codes
         assert codes is not None
-        if self.vector.radius is not None:
-            if request.k > RANGE_FACTORS[-1] * self.vector.k:  # Most near rows are outside the `range_filter`.
-                in_range = yield from self.score(source, request, _NO_BUDGET)
-                return EstimatedRows(codes.stored, in_range)
+        is_range = self.vector.radius is not None
+        if request.k > self.vector.k:  # The nearest rows were outside the `range_filter`, or in too few groups.
+            is_far = is_range and request.k > RANGE_FACTORS[-1] * self.vector.k
+            planner = source.scorer.planner.index_planner
+            if is_far or planner.prefers_direct_fetch(request, source.mask, len(self.readers)):
+                return EstimatedRows(codes.stored, (yield from self.score(source, request, _NO_BUDGET)))
+        if is_range:
             # A range often has far fewer rows than its limit. Rescoring asks for more if not.
             request = request.for_queries(request.queries, min(request.k, SHALLOW_DEPTHS[0]))
         request = apply_effort(source.scorer.planner.index, request)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from base64 import b64encode
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
@@ -58,6 +59,14 @@ class Reader:
 
     async def call(self, name: str, **request: Any) -> Any:
         return await self.server.call(name, collection_name=self.collection, rls_principal=self.principal, **request)
+
+    async def post_message(self, path: str, **body: Any) -> Any:
+        """Post a search as a gRPC message, which alone names the principal."""
+        request = messages().SearchRequest(
+            collection_name=self.collection, rls_principal=self.principal, **self.search_request()
+        )
+        message = b64encode(request.SerializeToString()).decode()
+        return await self.server.respond(path, collectionName=self.collection, message=message, **body)
 
     def search_request(self, **params: Any) -> dict[str, Any]:
         vector = messages().PlaceholderValue(tag="$0", type=101, values=[np.array(POINT, "<f4").tobytes()])
@@ -145,6 +154,8 @@ READS_OF_ROWS: Final[Mapping[str, list[Read]]] = {
     "elanus/explain/search": _posts("/elanus/explain/search", DENSE),
     "elanus/explain/hybrid_search": _posts("/elanus/explain/hybrid_search", HYBRID),
     "elanus/explain/query": _posts("/elanus/explain/query", {}),
+    "elanus/explain/message": [lambda reader: reader.post_message("/elanus/explain/message", method="Search")],
+    "elanus/why_not/message": [lambda reader: reader.post_message("/elanus/why_not/message", id=1)],
     "elanus/why_not": _posts("/elanus/why_not", *(DENSE | {"id": key} for key in (0, 1, 2, 7, 8))),
 }
 """The calls and routes that return rows, each with the kinds of read that it can make."""

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from http import HTTPStatus
+from typing import Any, Final
 
 import msgspec
-from pymilvus.exceptions import ParamError
+from pymilvus.exceptions import MilvusException, ParamError
 
 from elanus.base.telemetry.profile import Stage
 from elanus.base.telemetry.profile_report import as_html, as_text
-from elanus.client.read_bodies import read_body
+from elanus.client.read_bodies import choose_read, read_body
+from elanus.client.read_messages import ReadMessage, build_message, build_message_async
+from elanus.client.route_client import describe_unserved
+from elanus.model.errors import BadParameterError
 from elanus.model.explain import Advice, WhyNot
+
+_NO_KEY: Final = object()
 
 
 class Explanation(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
@@ -51,7 +57,8 @@ class ExplainCalls:
         It takes the arguments of `search` (with `data` or `ids`), of `hybrid_search` (with `reqs` and `ranker`), or
         else of `query`. Raises MilvusException as those do.
         """
-        return msgspec.convert(self._post(*_explain_call(collection_name, data, arguments), timeout), Explanation)
+        diagnosis = _Diagnosis(collection_name, {"data": data, **arguments}, timeout)
+        return msgspec.convert(diagnosis.run(self), Explanation)
 
     def why_not(
         self, collection_name: str, data: Any = None, *, id: int | str, timeout: float | None = None, **arguments: Any
@@ -60,7 +67,8 @@ class ExplainCalls:
 
         It takes the arguments of `search`. Raises MilvusException as that does.
         """
-        return msgspec.convert(self._post(*_why_not_call(collection_name, data, id, arguments), timeout), WhyNot)
+        diagnosis = _Diagnosis(collection_name, {"data": data, **arguments}, timeout, id)
+        return msgspec.convert(diagnosis.run(self), WhyNot)
 
 
 class AsyncExplainCalls:
@@ -73,24 +81,74 @@ class AsyncExplainCalls:
         self, collection_name: str, data: Any = None, *, timeout: float | None = None, **arguments: Any
     ) -> Explanation:
         """Run a read and return its profile, like `ElanusClient.explain`."""
-        return msgspec.convert(await self._post(*_explain_call(collection_name, data, arguments), timeout), Explanation)
+        diagnosis = _Diagnosis(collection_name, {"data": data, **arguments}, timeout)
+        return msgspec.convert(await diagnosis.run_async(self), Explanation)
 
     async def why_not(
         self, collection_name: str, data: Any = None, *, id: int | str, timeout: float | None = None, **arguments: Any
     ) -> WhyNot:
         """Return why a search does not return a row, like `ElanusClient.why_not`."""
-        return msgspec.convert(await self._post(*_why_not_call(collection_name, data, id, arguments), timeout), WhyNot)
+        diagnosis = _Diagnosis(collection_name, {"data": data, **arguments}, timeout, id)
+        return msgspec.convert(await diagnosis.run_async(self), WhyNot)
 
 
-def _explain_call(collection_name: str, data: Any, arguments: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
-    route, body = read_body(collection_name, {"data": data, **arguments})
-    return f"/elanus/explain/{route}", body
+class _Diagnosis:
+    """A call of `explain`, or of `why_not` for the row with the primary key `key`.
 
+    The server gets the message that pymilvus builds for the read. The arguments are translated to a REST body instead
+    if the server is of 0.7.0 or older, or if the read refuses a value. Those releases took some, such as `limit=0`.
+    """
 
-def _why_not_call(
-    collection_name: str, data: Any, key: int | str, arguments: Mapping[str, Any]
-) -> tuple[str, dict[str, Any]]:
-    route, body = read_body(collection_name, {"data": data, **arguments})
-    if route != "search":
-        raise ParamError(message="why_not explains a search: pass one query in data or ids")
-    return "/elanus/why_not", body | {"id": key}
+    def __init__(
+        self, collection_name: str, arguments: Mapping[str, Any], timeout: float | None, key: object = _NO_KEY
+    ) -> None:
+        self._collection_name = collection_name
+        self._arguments = {name: value for name, value in arguments.items() if value is not None}
+        self._read = choose_read(self._arguments)
+        self._timeout = timeout
+        self._path = "/elanus/explain" if key is _NO_KEY else "/elanus/why_not"
+        self._members = {} if key is _NO_KEY else {"id": key}
+        if key is not _NO_KEY and self._read != "search":
+            raise ParamError(message="why_not explains a search: pass one query in data or ids")
+
+    def run(self, client: ExplainCalls) -> Any:
+        """Return the `data` of the server's response."""
+        try:
+            message = build_message(client, self._read, self._collection_name, self._arguments, self._timeout)
+            return client._post(*self._route_message(message), self._timeout)
+        except MilvusException as error:
+            translated = self._translate(error)
+        return client._post(*translated, self._timeout)
+
+    async def run_async(self, client: AsyncExplainCalls) -> Any:
+        """Like `run`."""
+        try:
+            building = build_message_async(client, self._read, self._collection_name, self._arguments, self._timeout)
+            return await client._post(*self._route_message(await building), self._timeout)
+        except MilvusException as error:
+            translated = self._translate(error)
+        return await client._post(*translated, self._timeout)
+
+    def _route_message(self, message: ReadMessage) -> tuple[str, dict[str, Any]]:
+        body = {
+            "collectionName": self._collection_name,
+            "message": message.encoded,
+            # An older pymilvus leaves these two out of its message.
+            "rlsPrincipal": self._arguments.get("rls_principal", ""),
+            "skipRls": self._arguments.get("skip_rls", False),
+        }
+        return f"{self._path}/message", body | (self._members or {"method": message.method})
+
+    def _translate(self, error: MilvusException) -> tuple[str, dict[str, Any]]:
+        """Return the path and the body to try after this error. Raises it if there are none."""
+        is_old_server = describe_unserved(f"{self._path}/message", HTTPStatus.NOT_FOUND) in error.message
+        is_bad_value = isinstance(error, ParamError) or error.code == BadParameterError.code
+        if not is_old_server and not is_bad_value:
+            raise error
+        try:
+            route, body = read_body(self._collection_name, self._arguments)
+        except ParamError as refusal:
+            if is_old_server:
+                raise ParamError(message=f"{refusal.message}. Upgrade the server to explain this read") from None
+            raise error from None
+        return self._path if self._members else f"{self._path}/{route}", body | self._members

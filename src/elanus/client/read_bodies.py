@@ -1,4 +1,7 @@
-"""Translates the arguments of pymilvus's `search`, `hybrid_search` and `query` into the bodies of the REST routes."""
+"""Translates the arguments of pymilvus's `search`, `hybrid_search` and `query` into the bodies of the REST routes.
+
+This is how releases up to 0.7.0 explain a read. It gains no further argument, since `read_messages` has them all.
+"""
 
 from __future__ import annotations
 
@@ -38,10 +41,17 @@ _LEVELS: Final = ("Strong", "Session", "Bounded", "Eventually", "Customized")
 _DEFAULT_LIMITS: Final = {"search": 10, "hybrid_search": 10, "query": 0}
 
 
+def choose_read(arguments: Mapping[str, Any]) -> str:
+    """Return the name of the method, which is also that of the route, that these arguments call for."""
+    if "reqs" in arguments:
+        return "hybrid_search"
+    return "search" if {"data", "ids"} & arguments.keys() else "query"
+
+
 def read_body(collection_name: str, arguments: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     """Return the route that the arguments call for, and its body. Raises ParamError for an argument it lacks."""
     provided = {name: value for name, value in arguments.items() if value is not None}
-    route = "hybrid_search" if "reqs" in provided else "search" if {"data", "ids"} & provided.keys() else "query"
+    route = choose_read(provided)
     body: dict[str, Any] = {"collectionName": collection_name, "limit": _DEFAULT_LIMITS[route]}
     if route != "query" and "ranker" in provided:
         body |= _ranker(provided.pop("ranker"))

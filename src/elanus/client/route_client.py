@@ -86,11 +86,16 @@ def post_json(
         reply = json.loads(received)
         code = reply["code"]
     except (ValueError, KeyError, TypeError):
-        reason = f"{endpoint.address} does not serve {path} (HTTP {status}); it needs a current Elanus server"
+        reason = f"{endpoint.address} {describe_unserved(path, status)}; it needs a current Elanus server"
         raise make_error(ElanusError.code, reason) from None
     if code:
         raise make_error(code, reply.get("message", ""))
     return reply.get("data")
+
+
+def describe_unserved(path: str, status: int) -> str:
+    """Return the words in the error of `post_json` for a response that is not one of the REST API."""
+    return f"does not serve {path} (HTTP {status})"
 
 
 def _plain(value: Any) -> Any:

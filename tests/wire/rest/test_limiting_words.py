@@ -39,6 +39,8 @@ REQUIRED = {
     "search": [{"data": [[1, 1]]}],
     "id": 7,
     "content": "",
+    "message": "",
+    "method": "Search",
     "actions": ["query"],
     "tags": {"a": "b"},
     "policyType": "permissive",

@@ -154,7 +154,13 @@ async def _query(
         params=dict(params),
         consistency=_consistency(body.consistency_level),
     )
-    reply: QueryReply = await caller.perform("Query", request)
+    return await read_response(caller, await caller.perform("Query", request))
+
+
+async def read_response(caller: RestCaller, reply: QueryReply | SearchReply) -> RestResponse:
+    """Return the response with a query's rows, or a search's hits or buckets."""
+    if isinstance(reply, SearchReply):
+        return await (buckets_response if reply.buckets else _response)(caller, reply)
     return RestResponse(data=await caller.converted(_size_bytes(reply), _found, caller, reply), cost=0)
 
 
@@ -179,8 +185,7 @@ def convert_keys(schema: CollectionSchema, keys: list[Any]) -> list[Any]:
 
 # --- searches -------------------------------------------------------------------------------------------------------
 async def search(caller: RestCaller, body: b.SearchBody) -> Any:
-    reply: SearchReply = await caller.perform("Search", await search_request(caller, body))
-    return await (buckets_response if reply.buckets else _response)(caller, reply)
+    return await read_response(caller, await caller.perform("Search", await search_request(caller, body)))
 
 
 async def search_request(caller: RestCaller, body: b.SearchBody) -> SearchRequest:

@@ -263,16 +263,17 @@ def test_job_that_skips_dormant_collections_is_caught(
     job: Callable[[World, Client], Awaitable[None]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     collections_of, check_shard, collect = capture.collections_of, BackgroundScheduler._check_shard, Collector.collect
+    dormant_ids: set[int] = set()
 
     def list_open(leader: Any) -> list[Any]:
         return [record for record in collections_of(leader) if record.collection_id not in leader.placement.dormant]
 
     async def check_open(scheduler: Any, collection: Any, *arguments: Any) -> bool:
-        is_dormant = collection.collection_id in scheduler._tasks.placement.dormant
+        is_dormant = collection.collection_id in dormant_ids
         return not is_dormant and await check_shard(scheduler, collection, *arguments)
 
-    async def collect_open(collector: Collector, collection: Any, placement: Any) -> bool:
-        return collection.collection_id in placement.dormant or await collect(collector, collection, placement)
+    async def collect_open(collector: Collector, collection: Any, shards: Any) -> bool:
+        return collection.collection_id in dormant_ids or await collect(collector, collection, shards)
 
     mutants: dict[object, tuple[Any, str, Any]] = {
         backup_has_every_collection: (capture, "collections_of", list_open),
@@ -281,6 +282,8 @@ def test_job_that_skips_dormant_collections_is_caught(
     }
 
     async def run_mutant(world: World, client: Client) -> None:
+        nonlocal dormant_ids
+        dormant_ids = world.process.leader.placement.dormant
         with monkeypatch.context() as patch, pytest.raises(AssertionError):
             patch.setattr(*mutants[job])
             await job(world, client)

@@ -115,7 +115,7 @@ def test_a_read_only_store_waits_for_no_commit(write_mode: str, monkeypatch: pyt
             is_announced.set()
             await world.sleep(3600)
 
-        monkeypatch.setattr(world.process.leader.placement, "flush_deletes", stall)
+        monkeypatch.setattr(world.process.leader.owner_calls, "flush_deletes", stall)
         await begin_import(world, rows(range(5, 30), 1), write_mode=write_mode)
         await is_announced.wait()
         world.options = ReadOnly()

@@ -17,8 +17,9 @@ from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.segment import SegmentEntry
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.api.base import DdlRunner, Service
+from elanus.nodes.coordinator.balance.copies import LoadedSegment
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
-from elanus.nodes.coordinator.balance.placement import LoadedSegment, Placement
+from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S, StreamingProbe
 from elanus.nodes.coordinator.context import NOT_ELECTED, CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator
@@ -156,8 +157,7 @@ async def probe_forever(self: StreamingProbe) -> None:
 
 # --- jobs -----------------------------------------------------------------------------------------------------------
 def start_scheduler(self: BackgroundScheduler) -> None:
-    guard = elected(self._tasks.placement.term)
-    self.start(Quarantine(self._context, vars(self._tasks)["_catalog"], guard, self.mark))
+    self.start(Quarantine(self._context, vars(self._tasks)["_catalog"], self._tasks.guard, self.mark))
 
 
 async def compact(self: BackgroundScheduler, collection: Any, compaction_id: int, clustered_by: int = 0) -> Any:

@@ -189,7 +189,7 @@ def test_new_owner_waits_for_the_warmup_of_a_flush_only_if_it_has_a_view(replica
         await world.kill(world.owner("elanus-dml_0"))
         await world.sleep(25)
         (state,) = world.process.leader.placement.shards.values()
-        assert len(state.locations) == (1 if replicas > 1 else 2)
+        assert len(state.copies.shown) == (1 if replicas > 1 else 2)
         assert len(await client.search([0.0, 0.0])) == 10
 
     options = msgspec.structs.replace(OPTIONS, query=2, streaming=2, pchannel_count=1)

@@ -314,7 +314,7 @@ def test_new_leader_keeps_segment_placement(clustered: Callable[..., None]) -> N
 
 def test_new_leader_knows_node_load(monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader visits collections one at a time and must not rebalance based on the first alone."""
-    monkeypatch.setattr("elanus.nodes.coordinator.balance.placement.SEGMENT_WEIGHT", 1)
+    monkeypatch.setattr("elanus.nodes.coordinator.balance.copies.SEGMENT_WEIGHT", 1)
     monkeypatch.setattr("elanus.nodes.coordinator.balance.segment_balancer.SEGMENT_WEIGHT", 1)
     monkeypatch.setattr("elanus.nodes.coordinator.leader.PLACEMENTS_MAX", 1)
 

@@ -27,7 +27,7 @@ from elanus.model.requests import Consistency, LoadRequest
 from elanus.model.segment import IndexFile
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.coordinator.balance.channel_assignment import RETRY_S_MAX
-from elanus.nodes.coordinator.balance.placement import LOAD_BATCH_MAX
+from elanus.nodes.coordinator.balance.segment_loader import LOAD_BATCH_MAX
 from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S
 from elanus.nodes.coordinator.leader import CLEANUP_S
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import RETAINED_COUNT

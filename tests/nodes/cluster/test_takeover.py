@@ -202,10 +202,10 @@ def test_a_query_node_may_leave_while_a_coordinator_takes_over() -> None:
         leader = world.process.leader
         (node_id,) = leader.peers.query
         node = leader.peers.query[node_id]
-        leader.placement.held.clear()
+        assert not leader.placement.copies.held
         asyncio.get_running_loop().call_soon(leader.peers.query.pop, node_id)
         await leader.placement.start()
-        assert not leader.placement.held
+        assert not leader.placement.copies.held
         leader.peers.query[node_id] = node
 
     run(scenario)

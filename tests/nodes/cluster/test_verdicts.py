@@ -14,8 +14,8 @@ from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupCo
 from elanus.nodes.cluster.evictions import FORGOTTEN_PERIODS, EvictionKeeper
 from elanus.nodes.cluster.protocol_version import REPORTS_FITNESS
 from elanus.nodes.cluster.verdicts import LAST_NODE, NO_ROOM, NO_WITNESS, TOO_MANY, Reports, judge
+from elanus.nodes.coordinator.balance.copies import LoadedSegment, NodeSegments
 from elanus.nodes.coordinator.balance.eviction_room import has_room
-from elanus.nodes.coordinator.balance.placement import LoadedSegment, NodeSegments
 
 PERIOD_S = 10
 

@@ -15,7 +15,7 @@ def test_round_after_a_flush_plans_one_shard_and_sends_one_segment(nodes: int, s
         cluster = SyntheticCluster(runtime, nodes, segments, encodes=False)
         await cluster.settle()
         assert cluster.loading_nodes_max > nodes * 0.8, "shards load concurrently"
-        counts = [len(held) for held in cluster.placement.held.values()]
+        counts = [len(held) for held in cluster.placement.copies.held.values()]
         assert sum(counts) == segments and max(counts) <= 1.3 * segments / nodes
         cluster.work.clear()
         cluster.flush()

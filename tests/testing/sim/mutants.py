@@ -150,7 +150,7 @@ class Claiming(Merges):
     """Claims that a merged segment reflects deletes up to its commit, including those during its index build."""
 
     async def _replace(self, merge: Any, merged: Any) -> Any:
-        state = await self._tasks.placement.shard(merge.vchannel)
+        state = await self._tasks.shards.read(merge.vchannel)
         if state is not None:
             through = state.manifest.flushed_through
             outputs = tuple(msgspec.structs.replace(made, deletes_through=through) for made in merged.outputs)

@@ -70,10 +70,10 @@ async def _flushing_shards(roles: AllRoles) -> int:
         vchannels.update(leader.catalog.collections[collection_id].record.vchannels)
     for vchannel in sorted(vchannels):
         with suppress(ElanusError):  # A quarantined or dropped shard has no work to finish.
-            status, known = await roles.streaming.status(vchannel), leader.placement.shards.get(vchannel)
+            status, known = await roles.streaming.status(vchannel), leader.shards.get(vchannel)
             count += status.is_sealing
             if known is None or known.manifest.version < status.manifest_version:
-                await leader.placement.shard(vchannel)
+                await leader.shards.read(vchannel)
     return count
 
 

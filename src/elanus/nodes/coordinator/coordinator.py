@@ -98,7 +98,7 @@ class Coordinator:
         if record.role != "query":
             return ""
         takers = [leader.peers.records[node_id] for node_id in taker_ids]
-        held, group_of = leader.placement.held, leader.node_groups.group_of
+        held, group_of = leader.placement.copies.held, leader.node_groups.group_of
         return "" if has_room(record.node_id, takers, held, group_of, leader.catalog.group_configs) else NO_ROOM
 
     def resign(self) -> None:

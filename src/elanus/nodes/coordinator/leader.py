@@ -53,6 +53,7 @@ from elanus.nodes.coordinator.balance.channel_assignment import ChannelAssigner
 from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
 from elanus.nodes.coordinator.balance.dormancy import Dormancy
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
+from elanus.nodes.coordinator.balance.memory_check import MemoryCheck
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.balance.segment_moves import Move
 from elanus.nodes.coordinator.election import Leadership
@@ -152,6 +153,11 @@ class Leader:
         self.placement = Placement(
             context, self.catalog, self.channels, peers, self.node_groups, self.term, self._move_ended
         )
+        self.shards = self.placement.shards
+        self.owner_calls = self.placement.owner_calls
+        self.memory_check = MemoryCheck(
+            context.runtime.tasks, peers, self.node_groups, self.shards, self.placement.copies
+        )
         self.dormancy = Dormancy(context, self.catalog, self.placement, peers, limits.open_shards_max, self._mark_first)
         self.idle = IdleCollections(
             context,
@@ -166,7 +172,15 @@ class Leader:
         self.collector = Collector(context, self.guard, self.channels.open_term, limits.background.erasure_deadline_s)
         workers = TaskSlots(context, peers, self.collector.abandon)
         self.background = BackgroundScheduler(
-            context, self.catalog, self.placement, self.ids, workers, limits.background, self.collector.note_commit
+            context,
+            self.catalog,
+            self.shards,
+            self.ids,
+            workers,
+            limits.background,
+            self.collector.note_commit,
+            owner_calls=self.owner_calls,
+            term=self.term,
         )
         self.keys = KeyCounter(context.meta, context.runtime, self.guard, self._announce_key_floor)
         self.jobs = JobRunner(context, is_read_only=not limits.runs_jobs)
@@ -182,7 +196,7 @@ class Leader:
         )
         self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.ddl_lock, self.term)
         self.caches = CacheInvalidator(context, peers)
-        self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.caches.announce)
+        self.disk_quotas = DiskQuotas(context, self.catalog, self.shards, limits.storage, self.caches.announce)
         self.pins = FilePins(context, self.guard, self.collector, self.ddl_lock, self.mark)
         self.last_backup: LastBackup | None = None
         """The newest receipt that this leader got, which may not be stored yet."""
@@ -403,7 +417,7 @@ class Leader:
 
     def set_rebalancing(self, is_on: bool) -> None:
         """Allow or forbid moves of channels and segments that only even out the load."""
-        self.placement.rebalances = is_on
+        self.placement.set_rebalancing(is_on)
         self.channels.set_rebalancing(is_on)
         if self._leave is not None:
             self._mark_open()
@@ -536,7 +550,7 @@ class Leader:
         is_worked_on = self.background.works_on(number) or self.imports.works_on(number)
         if collection.state is CollectionState.DROPPING and is_worked_on:
             return False  # Wait, so that the tasks' output is deleted with the rest.
-        return await self.collector.collect(collection, self.placement)
+        return await self.collector.collect(collection, self.shards)
 
     async def _publish_followers(self, collection: Collection) -> None:
         """Invalidate the proxies' caches when the followers serving the collection's shards change."""

@@ -11,9 +11,10 @@ from elanus.meta.records import BALANCING, Balancing, Collection
 from elanus.model.errors import BadParameterError, CollectionNotLoadedError
 from elanus.model.resource_groups import MoveSegmentsRequest
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded, uninterrupted
-from elanus.nodes.coordinator.balance.placement import NodeSegments, Placement, ShardState
+from elanus.nodes.coordinator.balance.copies import Copy, SegmentCopies
 from elanus.nodes.coordinator.balance.segment_balancer import Groups
 from elanus.nodes.coordinator.balance.segment_moves import Move
+from elanus.nodes.coordinator.balance.shards import ShardState
 from elanus.nodes.protocols.balancing import BalanceReport, NodeWork
 
 
@@ -34,7 +35,7 @@ class BalanceService(Service):
                 is_draining=record.draining,
                 owned_channels=owned[node_id],
                 followed_channels=followed[node_id],
-                segments=len(placement.held.get(node_id, ())),
+                segments=len(placement.copies.held.get(node_id, ())),
             )
             for node_id, record in sorted(leader.peers.records.items())
             if record.role in ("streaming", "query", "data")
@@ -71,20 +72,13 @@ class BalanceService(Service):
             if record.collection_id not in placement.open_shard_counts:
                 raise UnavailableError(f"{record.name} could not be woken: {leader.load_failure(record.collection_id)}")
         groups = tuple(one.nodes for one in placement.replicas(record, load.record) if one.nodes)
-        states = [placement.shards[vchannel] for vchannel in record.vchannels]
-        moves = _plan_moves(request, placement, groups, states)
-        for state, segment_id, node_id in moves:
-            state.manual_moves[segment_id], state.manual_for, state.settled_for = node_id, groups, None
-        segment_ids = {segment_id for _, segment_id, _ in moves}
-        try:
+        states = [leader.shards[vchannel] for vchannel in record.vchannels]
+        moves = _plan_moves(request, placement.copies, groups, states)
+        segment_ids = {copy.segment_id for _, copy in moves}
+        with placement.moving(moves, groups):
             failure = await self._wait_for_moves(record, segment_ids)
-        finally:
-            for state, segment_id, _ in moves:
-                state.manual_moves.pop(segment_id, None)
-        if any(request.source_id in state.locations.get(segment_id, ()) for state, segment_id, _ in moves):
-            for state in states:
-                placement.mover.withdraw(state.manifest.vchannel, lambda move: move.entry.segment_id in segment_ids)
-                state.settled_for = None
+        if any(request.source_id in state.copies.shown.get(copy.segment_id, ()) for state, copy in moves):
+            placement.cancel_moves(states, segment_ids)
             leader.mark(record.collection_id)
             reason = failure or leader.load_failure(record.collection_id) or "the nodes have changed"
             raise UnavailableError(f"not all segments have moved: {reason}")
@@ -108,9 +102,9 @@ class BalanceService(Service):
 
 
 def _plan_moves(
-    request: MoveSegmentsRequest, placement: Placement, groups: Groups, states: list[ShardState]
-) -> list[tuple[ShardState, int, int]]:
-    """Return (shard, segment, new node) for each move. Raises BadParameterError."""
+    request: MoveSegmentsRequest, copies: SegmentCopies, groups: Groups, states: list[ShardState]
+) -> list[tuple[ShardState, Copy]]:
+    """Return the shard and the new copy of each move. Raises BadParameterError."""
     source = request.source_id
     replica = next((nodes for nodes in groups if source in nodes), None)
     if replica is None:
@@ -120,13 +114,14 @@ def _plan_moves(
         raise BadParameterError(f"destination node {min(strangers)} is not another node of the source's replica")
     if not others:
         raise BadParameterError(f"node {source} is the only one of its replica")
-    shard_of = {one: state for state in states for one, nodes in state.locations.items() if source in nodes}
+    shard_of = {one: state for state in states for one, nodes in state.copies.shown.items() if source in nodes}
     if absent := set(request.segment_ids) - shard_of.keys():
         raise BadParameterError(f"segment {min(absent)} of this collection is not served by node {source}")
-    weights = {one: placement.held[one].weight if one in placement.held else 0 for one in request.target_ids or others}
-    moves, held = [], placement.held.get(source, NodeSegments())
+    weights = {one: copies.weigh_node(one) for one in request.target_ids or others}
+    moves = []
     for segment_id in sorted(set(request.segment_ids) or shard_of):
         _, target = min((weight, node_id) for node_id, weight in weights.items())
-        weights[target] += held[segment_id].weight if segment_id in held else 0
-        moves.append((shard_of[segment_id], segment_id, target))
+        held = copies.find(source, segment_id)
+        weights[target] += 0 if held is None else held.weight
+        moves.append((shard_of[segment_id], Copy(segment_id, target)))
     return moves

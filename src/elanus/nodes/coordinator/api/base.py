@@ -121,7 +121,7 @@ class DdlRunner:
         timestamps = []
         for vchannel in record.vchannels:
             with suppress(TimeoutError, QuarantinedError), suppress_transient():
-                status = await leader.tasks.timeout(OWNER_WAIT_S, leader.placement.owner_status(vchannel))
+                status = await leader.tasks.timeout(OWNER_WAIT_S, leader.owner_calls.status(vchannel))
                 timestamps.append(status.last_timestamp + 1)
         return max([await leader.oracle.next(), *timestamps])
 

@@ -86,7 +86,7 @@ async def segments(leader: Leader, record: Collection) -> tuple[SegmentInfo, ...
     """List a collection's sealed segments."""
     found: list[SegmentInfo] = []
     for vchannel in record.vchannels:
-        state = await leader.placement.shard(vchannel)
+        state = await leader.shards.read(vchannel)
         for entry in state.manifest.segments if state is not None else ():
             index = next(
                 (one for one in record.indexes if any(f.index_id == one.index_id for f in entry.indexes)), None
@@ -102,7 +102,7 @@ async def segments(leader: Leader, record: Collection) -> tuple[SegmentInfo, ...
                     index_id=0 if index is None else index.index_id,
                     memory_bytes=entry.size_bytes,
                     vchannel=vchannel,
-                    node_id=state.locations.get(entry.segment_id, (0,))[0] if state is not None else 0,
+                    node_id=state.copies.shown.get(entry.segment_id, (0,))[0] if state is not None else 0,
                 )
             )
     return tuple(found)

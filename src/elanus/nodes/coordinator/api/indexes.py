@@ -145,10 +145,8 @@ async def index_reply(leader: Leader, record: Collection, index: IndexDefinition
     is_output = any(field.field_id == index.field_id and field.is_function_output for field in record.schema.fields)
     for vchannel in record.vchannels:
         # In the order in which a backfill moves rows, so that none is missed: growing, sealed, served.
-        growing = (
-            (await leader.placement.owner_status(vchannel)).unfilled_rows.get(index.field_id, 0) if is_output else 0
-        )
-        state = await leader.placement.shard(vchannel)
+        growing = (await leader.owner_calls.status(vchannel)).unfilled_rows.get(index.field_id, 0) if is_output else 0
+        state = await leader.shards.read(vchannel)
         if state is None:
             continue
         total += growing

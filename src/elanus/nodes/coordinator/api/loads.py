@@ -73,7 +73,7 @@ class QueryViews(Service):
         changes = [(old, new) for old, new in changes if old is None or old.record != new]
         for _, new in changes:
             async with leader.quarantine.reading_manifests(new.collection_id):
-                await leader.placement.check_memory(leader.catalog.collections[new.collection_id].record, new)
+                await leader.memory_check.check(leader.catalog.collections[new.collection_id].record, new)
         for old, new in changes:
             leader.placement.expect(new.collection_id)
             await self.ddl.commit(create_or_replace(old, new), new.collection_id)

@@ -212,13 +212,13 @@ class StoreMonitor(Service):
 
     async def _read_manifests(self, records: Sequence[Collection], growing: Mapping[str, ShardUsage]) -> None:
         """Read the manifests that placement has not yet seen, which are all of them just after a start."""
-        placement = self.leader.placement
+        shards = self.leader.shards
         for record in records:
             for vchannel in record.vchannels:
-                state, usage = placement.shards.get(vchannel), growing.get(vchannel)
+                state, usage = shards.get(vchannel), growing.get(vchannel)
                 if state is None or (usage is not None and state.manifest.version < usage.manifest_version):
                     with suppress(ElanusError):  # Placement meets the same error, and reports it as a condition.
-                        await placement.shard(vchannel)
+                        await shards.read(vchannel)
 
     def _list_active(self, growing: Mapping[str, ShardUsage]) -> list[Collection]:
         """Return the collections that have no current idle record. Writes and reader leases do not remove one."""

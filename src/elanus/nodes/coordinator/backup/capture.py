@@ -115,7 +115,7 @@ async def peek_store(leader: Leader, *, with_file_resources: bool) -> BackupMani
     vchannels = [vchannel for collection in collections for vchannel in collection.vchannels]
     for start in range(0, len(vchannels), SHARDS_AT_ONCE):
         some = vchannels[start : start + SHARDS_AT_ONCE]
-        statuses = await asyncio.gather(*map(leader.placement.owner_status, some))
+        statuses = await asyncio.gather(*map(leader.owner_calls.status, some))
         if any(status.flushed_timestamp < status.last_timestamp for status in statuses):
             return None
     point = _as_whole_store(
@@ -150,7 +150,7 @@ async def flush_briefly(leader: Leader, collection: Collection, seconds: float) 
     """Try to flush for at most `seconds`. Return the timestamp that all shards' files cover; 0 if that is all."""
     with suppress(UnavailableError):
         await _with_timeout(leader, seconds, _flush(leader, [collection], TIMESTAMP_MAX))
-    statuses = [await leader.placement.owner_status(vchannel) for vchannel in collection.vchannels]
+    statuses = [await leader.owner_calls.status(vchannel) for vchannel in collection.vchannels]
     behind = (one.flushed_timestamp for one in statuses if one.flushed_timestamp < one.last_timestamp)
     return min((max(1, timestamp) for timestamp in behind), default=0)
 

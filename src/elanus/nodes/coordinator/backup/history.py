@@ -38,7 +38,7 @@ async def live_range(leader: Leader, record: Collection) -> HistoryRange | None:
     if leader.quarantine.reason(record.collection_id):
         return None
     async with leader.quarantine.reading_manifests(record.collection_id):
-        states = [await leader.placement.shard_as_seen(vchannel) for vchannel in record.vchannels]
+        states = [await leader.shards.read_cached(vchannel) for vchannel in record.vchannels]
     manifests = tuple(state.manifest for state in states if state is not None)
     earliest_ms = max(_earliest_ms(record, manifests), leader.background.retained_from_ms(record))
     now_ms = leader.context.runtime.clock.now_ms()

@@ -63,7 +63,8 @@ class Dormancy:
         loaded_ids = catalog.loads.keys() & catalog.collections.keys()
         shard_count = sum(len(catalog.collections[collection_id].record.vchannels) for collection_id in loaded_ids)
         if shard_count > self._limit:
-            self._placement.dormant.update(loaded_ids)
+            for collection_id in loaded_ids:
+                self._placement.make_dormant(collection_id)
 
     async def adopt(self) -> None:
         """Keep open what the delegators serve from an earlier leader. Placement closes what is missed here."""

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 
 from elanus.meta.records import NodeRecord
 from elanus.model.resource_groups import ResourceGroupConfig
+from elanus.nodes.coordinator.balance.copies import NodeSegments
 from elanus.nodes.coordinator.balance.group_reconciler import group_nodes
-from elanus.nodes.coordinator.balance.placement import NodeSegments
 
 
 def has_room(

@@ -17,7 +17,7 @@ from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.keyed_queue import KeyedQueue
 from elanus.meta.records import Collection
-from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.nodes.coordinator.balance.shards import Shards
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.quotas.rates import QuotaLevel
@@ -44,13 +44,13 @@ class DiskQuotas:
         self,
         context: CoordinatorContext,
         catalog: Catalog,
-        placement: Placement,
+        shards: Shards,
         quotas: StorageQuotas,
         invalidate: Callable[[int], Awaitable[object]],
     ) -> None:
         self._clock = context.runtime.clock
         self._catalog = catalog
-        self._placement = placement
+        self._shards = shards
         self._quotas = quotas
         self._invalidate = invalidate
         self._events = context.events
@@ -153,11 +153,11 @@ class DiskQuotas:
         return limits
 
     def measure(self, record: Collection) -> Counter[int]:
-        """Return the bytes of each of the collection's partitions, in the manifests that placement has seen."""
+        """Return the bytes of each of the collection's partitions, in the manifests that the leader has read."""
         found = Counter[int]()
         there = {partition.partition_id for partition in record.partitions}
         for vchannel in record.vchannels:
-            shard = self._placement.shards.get(vchannel)
+            shard = self._shards.get(vchannel)
             for entry in () if shard is None else shard.manifest.segments:
                 if entry.partition_id in there:
                     found[entry.partition_id] += entry.size_bytes

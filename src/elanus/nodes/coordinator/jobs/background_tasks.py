@@ -27,7 +27,8 @@ from elanus.model.segment import Manifest
 from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import longest_ttl
 from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
-from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.nodes.coordinator.balance.owner_calls import OwnerCalls
+from elanus.nodes.coordinator.balance.shards import Shards
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.compaction_policy import (
     INDEX_ROWS_MIN,
@@ -132,17 +133,21 @@ class BackgroundTasks:
         self,
         context: CoordinatorContext,
         catalog: Catalog,
-        placement: Placement,
+        shards: Shards,
         slots: TaskSlots,
         limits: BackgroundLimits,
         ended: Callable[[int, BackgroundTask, ElanusError | None], None],
         replaced: Callable[[Manifest, Manifest], None] | None = None,
+        *,
+        owner_calls: OwnerCalls,
+        term: int,
     ) -> None:
         self.context = context
-        self.placement = placement
+        self.shards = shards
+        self.owner_calls = owner_calls
         self.slots = slots
         self.limits = limits
-        self.guard = elected(placement.term)
+        self.guard = elected(term)
         self.leases = ReaderLeases(context, self.guard)
         self._clock = context.runtime.clock
         self.queue = KeyedQueue(
@@ -222,7 +227,7 @@ class BackgroundTasks:
     async def newest(self, collection_id: int, vchannel: str) -> tuple[Collection, Manifest] | None:
         """Return the current collection and manifest, since a task may get its slot long after it was planned."""
         collection = self.collection(collection_id)
-        state = None if collection is None else await self.placement.shard(vchannel)
+        state = None if collection is None else await self.shards.read(vchannel)
         return None if collection is None or state is None else (collection, state.manifest)
 
     async def commit(self, edit: ShardEdit) -> CommitResult | EditRefusal:

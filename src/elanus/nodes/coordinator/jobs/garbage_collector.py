@@ -81,7 +81,7 @@ from elanus.meta.store import Compare, Transaction
 from elanus.model.channel import pchannel_of
 from elanus.model.erasure import CLEANUP_SHARE, DEADLINE_S
 from elanus.model.segment import Manifest
-from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.nodes.coordinator.balance.shards import Shards
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.objects import paths
@@ -272,7 +272,7 @@ class Collector:
         self._expected.update(collection_ids)
 
     # --- collecting -------------------------------------------------------------------------------------------------
-    async def collect(self, collection: Collection, placement: Placement) -> bool:
+    async def collect(self, collection: Collection, shards: Shards) -> bool:
         """Delete one collection's garbage. Return False if some of it must wait for readers."""
         if collection.state is CollectionState.DROPPING:
             if self._suspensions:
@@ -290,7 +290,7 @@ class Collector:
         for vchannel in collection.vchannels:
             if vchannel in self._due:
                 await self._scan_for_orphans(collection.collection_id, vchannel)
-            settled &= await self._collect_shard(vchannel, placement)
+            settled &= await self._collect_shard(vchannel, shards)
         return settled
 
     async def _scan_for_orphans(self, collection_id: int, vchannel: str) -> None:
@@ -312,7 +312,7 @@ class Collector:
         self._known.setdefault(vchannel, set()).update(stock.over(keys))
         self._seen_version.pop(vchannel, None)
 
-    async def _collect_shard(self, vchannel: str, placement: Placement) -> bool:
+    async def _collect_shard(self, vchannel: str, shards: Shards) -> bool:
         newest = self._manifests.recent.newest(vchannel)
         if newest is not None and self._seen_version.get(vchannel) == newest.pointer.record.version:
             return True
@@ -330,7 +330,7 @@ class Collector:
         if later := [(version, keys) for version, keys in removed if version > pointer.version]:
             self._removed[vchannel] = later  # `live` does not cover the manifests that named them.
         garbage = known - live
-        if garbage and (placement.is_read(vchannel, pointer.version) or self._suspensions):
+        if garbage and (shards.is_read(vchannel, pointer.version) or self._suspensions):
             known |= live
             return False
         for key in sorted(garbage):

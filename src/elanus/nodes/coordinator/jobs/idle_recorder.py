@@ -87,7 +87,7 @@ class IdleRecorder:
     def _settled_manifests(self, collection: Collection) -> list[Manifest] | None:
         """Return the collection's manifests if placement, the scheduler and the collector are done with them."""
         leader = self._leader
-        states = [leader.placement.shards.get(vchannel) for vchannel in collection.vchannels]
+        states = [leader.shards.get(vchannel) for vchannel in collection.vchannels]
         manifests = [state.manifest for state in states if state is not None]
         if len(manifests) < len(states) or leader.is_scheduled(collection.collection_id):
             return None

@@ -167,6 +167,8 @@ class ImportManager:
         self._manifests = context.manifests
         self._catalog = catalog
         self._placement = placement
+        self._shards = placement.shards
+        self._owner_calls = placement.owner_calls
         self._guard = elected(placement.term)
         self._commits = GroupCommitter(context, self._guard)
         self._ids = ids
@@ -186,7 +188,7 @@ class ImportManager:
                 job = msgspec.structs.replace(job, is_loading=False)
             self._jobs[job.job_id] = StoredRecord(job, stored.create_revision, stored.mod_revision)
             if job.is_loading:
-                self._placement.committing_imports[job.job_id] = job.collection_id
+                self._placement.begin_import(job.job_id, job.collection_id)
             if _has_work(job):
                 self._run(job)
 
@@ -315,7 +317,7 @@ class ImportManager:
         )
 
     def _opens_as_seen(self, collection: Collection, job_id: int) -> list[OpenImport]:
-        states = [self._placement.shards.get(vchannel) for vchannel in collection.vchannels]
+        states = [self._shards.get(vchannel) for vchannel in collection.vchannels]
         found = [None if state is None else state.manifest.open_import(job_id) for state in states]
         return [one for one in found if one is not None]
 
@@ -361,7 +363,7 @@ class ImportManager:
         running = self._running.pop(job_id)
         running.is_marked.set()
         running.is_listed.set()
-        self._placement.committing_imports.pop(job_id, None)
+        self._placement.end_import(job_id)
 
     async def _run_abortable(self, job: ImportJob, call: Coroutine[Any, Any, T]) -> T:
         return await self._running[job.job_id].interruptibly(call)
@@ -432,7 +434,7 @@ class ImportManager:
         """Return the import's progress by shard."""
         found: dict[str, OpenImport] = {}
         for vchannel in collection.vchannels:
-            state = await self._placement.shard(vchannel)
+            state = await self._shards.read(vchannel)
             one = None if state is None else state.manifest.open_import(job_id)
             if one is None:
                 raise ImportFailedError(
@@ -446,7 +448,7 @@ class ImportManager:
         opens = await self._opens(collection, job_id)
         version = collection.schema.version
         timestamps = {
-            vchannel: await self._placement.mark_log(vchannel, version)
+            vchannel: await self._owner_calls.mark_log(vchannel, version)
             for vchannel, one in opens.items()
             if not one.timestamp
         }
@@ -643,7 +645,7 @@ class ImportManager:
         if replaces_rows(job.options):
             await gather_all(list(map(plan, vchannels)))
         edits = import_edits.publish_edits(job.job_id, vchannels, committed_at, replacements)
-        self._placement.committing_imports[job.job_id] = job.collection_id
+        self._placement.begin_import(job.job_id, job.collection_id)
         try:
             await self._end(
                 job, edits, state=ImportState.COMPLETED, row_count=row_count, size_bytes=size_bytes, is_loading=True
@@ -656,7 +658,7 @@ class ImportManager:
 
     async def _find_replaced_rows(self, job: ImportJob, vchannel: str, committed_at: int) -> Replacement:
         collection = self._existing(job)
-        state = await self._placement.shard(vchannel)
+        state = await self._shards.read(vchannel)
         progress = None if state is None else state.manifest.open_import(job.job_id)
         if state is None or progress is None:
             raise ImportFailedError(f"collection {job.collection} was dropped")
@@ -684,7 +686,7 @@ class ImportManager:
         try:
             await gather_all([self._run_abortable(job, call) for call in calls])
         except ObjectNotFoundError as error:
-            newest = await self._placement.shard(vchannel)
+            newest = await self._shards.read(vchannel)
             if newest is None or newest.manifest.version == manifest.version:
                 raise
             raise ConflictError(SEGMENTS_CHANGED.reason) from error  # A compaction's inputs were collected.
@@ -692,11 +694,11 @@ class ImportManager:
 
     async def _take_commit_timestamp(self, job: ImportJob) -> int:
         """Announce the commit, and return a timestamp for it that every shard has reached."""
-        placement = self._placement
+        owners = self._owner_calls
         collection = self._existing(job)
         vchannels = collection.vchannels
         schema_version = collection.schema.version
-        read_through = {vchannel: (await placement.owner_status(vchannel)).last_timestamp for vchannel in vchannels}
+        read_through = {vchannel: (await owners.status(vchannel)).last_timestamp for vchannel in vchannels}
         announced = await self._manifests.commit(import_edits.announce_edits(job.job_id, read_through), (self._guard,))
         if isinstance(announced, EditRefusal):
             raise ImportFailedError(announced.reason)
@@ -704,13 +706,13 @@ class ImportManager:
         marks = {}
         for manifest in announced.manifests:
             vchannel = manifest.vchannel
-            marks[vchannel] = await placement.mark_log(vchannel, schema_version, awaited_version=manifest.version)
+            marks[vchannel] = await owners.mark_log(vchannel, schema_version, awaited_version=manifest.version)
         committed_at = max(marks.values())
         for vchannel in vchannels:
             if marks[vchannel] < committed_at:
-                await placement.mark_log(vchannel, schema_version, after_timestamp=committed_at)
+                await owners.mark_log(vchannel, schema_version, after_timestamp=committed_at)
             # A merge forgets the job's start, so it must find the deletes since then in the manifest.
-            while not await placement.flush_deletes(vchannel, committed_at, with_rows=replaces_rows(job.options)):
+            while not await owners.flush_deletes(vchannel, committed_at, with_rows=replaces_rows(job.options)):
                 self._existing(job)
                 await self._runtime.clock.sleep(CHECK_S)
         return committed_at
@@ -718,10 +720,10 @@ class ImportManager:
     async def _wait_served(self, job: ImportJob) -> None:
         """Wait until every shard serves a manifest with the job's rows, or the collection is not loaded."""
         known = self._catalog.collections.get(job.collection_id)
-        versions = {one: await self._placement.shard(one) for one in (known.record.vchannels if known else ())}
+        versions = {one: await self._shards.read(one) for one in (known.record.vchannels if known else ())}
         needed = {vchannel: state.pointer.version for vchannel, state in versions.items() if state is not None}
         while job.collection_id in self._catalog.loads:
-            states = {one: self._placement.shards.get(one) for one in needed}
+            states = {one: self._shards.get(one) for one in needed}
             if all(state is None or state.served_version >= needed[one] for one, state in states.items()):
                 return
             await self._runtime.clock.sleep(CHECK_S)

@@ -89,7 +89,7 @@ class IndexBuilds:
         if not young:
             return []
         try:
-            growing = await self._tasks.placement.growing_partitions(vchannel)
+            growing = await self._tasks.owner_calls.growing_partitions(vchannel)
         except ElanusError:
             return []  # The channel has no owner, so it receives no writes.
         return [one for one in young if one[0].partition_id in growing]

@@ -351,7 +351,7 @@ class Merges:
         self, collection: Collection, compaction_id: int, request: CompactRequest, key: FieldSchema | None
     ) -> int:
         """Plan a manual compaction, or a clustering compaction by `key`. Return the number of merges."""
-        states = [await self._tasks.placement.shard(vchannel) for vchannel in collection.vchannels]
+        states = [await self._tasks.shards.read(vchannel) for vchannel in collection.vchannels]
         manifests = [state.manifest for state in states if state is not None]
         bytes_max = self._target_bytes(collection, manifests, request.target_bytes)
         largest = max(bytes_max, self._limits.segment_bytes_max)

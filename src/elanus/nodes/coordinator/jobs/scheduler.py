@@ -28,7 +28,8 @@ from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.timestamp import physical_ms
 from elanus.model.ttl import expiry_of_rows, is_same_ttl, ttl_ms
 from elanus.nodes.coordinator.allocators import IdAllocator
-from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.nodes.coordinator.balance.owner_calls import OwnerCalls
+from elanus.nodes.coordinator.balance.shards import Shards
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.backfills import Backfills
 from elanus.nodes.coordinator.jobs.background_tasks import (
@@ -81,17 +82,22 @@ class BackgroundScheduler:
         self,
         context: CoordinatorContext,
         catalog: Catalog,
-        placement: Placement,
+        shards: Shards,
         ids: IdAllocator,
         workers: TaskSlots,
         limits: BackgroundLimits,
         replaced: Callable[[Manifest, Manifest], None] | None = None,
+        *,
+        owner_calls: OwnerCalls,
+        term: int,
     ) -> None:
         """`replaced` is called after each commit with the manifests before and after it."""
         self._context = context
         self._runtime = context.runtime
         self._events = context.events
-        self._tasks = BackgroundTasks(context, catalog, placement, workers, limits, self._task_ended, replaced)
+        self._tasks = BackgroundTasks(
+            context, catalog, shards, workers, limits, self._task_ended, replaced, owner_calls=owner_calls, term=term
+        )
         self.leases = self._tasks.leases
         self._resolver = DeleteResolver(self._tasks)
         self.builds = IndexBuilds(self._tasks)
@@ -236,7 +242,7 @@ class BackgroundScheduler:
         is_ingesting = is_idle and await self._is_ingesting(vchannel)
         if is_ingesting and (work := self._queue.states.get(collection.collection_id)) is not None:
             work.is_ingesting = True
-        state = await self._tasks.placement.shard_as_seen(vchannel)
+        state = await self._tasks.shards.read_cached(vchannel)
         if state is None or self._resolver.is_resolving(collection.collection_id, vchannel):
             return False
         manifest = state.manifest
@@ -265,11 +271,11 @@ class BackgroundScheduler:
 
     async def _is_ingesting(self, vchannel: str) -> bool:
         """Return whether the shard has several segments, and is likely to get more rows soon."""
-        state = await self._tasks.placement.shard_as_seen(vchannel)
+        state = await self._tasks.shards.read_cached(vchannel)
         if state is None or len(state.manifest.segments) < 2:
             return False
         try:
-            status = await self._tasks.placement.owner_status(vchannel)
+            status = await self._tasks.owner_calls.status(vchannel)
         except ElanusError:
             return False  # The channel has no owner, so it receives no writes.
         now_ms = self._runtime.clock.now_ms()

@@ -17,7 +17,8 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.model.segment import FileRef
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.balance.placement import NodeSegments, Placement
+from elanus.nodes.coordinator.balance.copies import Copy
+from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.metadata.catalog import Catalog
@@ -74,7 +75,7 @@ class Scrubber:
                 await self._scrub_dormant(collection_id, bytes_per_s)
             else:
                 await self._quarantine.verify(collection_id, lambda file: paths.parse_manifest(file.key) is not None)
-        held = [(node_id, one) for node_id, segments in self._placement.held.items() for one in segments]
+        held = [(node_id, one) for node_id, segments in self._placement.copies.held.items() for one in segments]
         for node_id, segment_id in held:
             with suppress_transient():
                 await self._scrub_segment(node_id, segment_id, bytes_per_s)
@@ -90,8 +91,8 @@ class Scrubber:
         await self._context.runtime.clock.sleep(sum(sizes) / bytes_per_s)
 
     async def _scrub_segment(self, node_id: int, segment_id: int, bytes_per_s: int) -> None:
-        node, held = self._peers.query.get(node_id), self._placement.held.get(node_id, NodeSegments())
-        entry = held[segment_id].entry if segment_id in held else None
+        node, held = self._peers.query.get(node_id), self._placement.copies.find(node_id, segment_id)
+        entry = None if held is None else held.entry
         if node is None or entry is None:
             return
         try:
@@ -101,7 +102,7 @@ class Scrubber:
         except (CorruptedError, ObjectNotFoundError) as error:
             # The node has released the segment. If only its local copy was bad, the next load fetches a new one.
             collection_id = paths.collection_of(entry.scalars.key)
-            held.pop(segment_id, None)
+            self._placement.note_lost(Copy(segment_id, node_id))
             self._context.events.warning("scrub.failed", node=node_id, segment=segment_id, error=error.message)
             self._changed(collection_id)
             await self._quarantine.investigate(collection_id, error.message)

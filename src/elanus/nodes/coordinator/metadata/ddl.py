@@ -77,7 +77,7 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.wal_records import ChangeKind, ShardChange
 from elanus.nodes.coordinator.backup.file_pins import ended
-from elanus.nodes.coordinator.balance.placement import Owners
+from elanus.nodes.coordinator.balance.owner_calls import Owners
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.ddl_intents import (

@@ -24,7 +24,7 @@ from elanus.meta.store import Put, Transaction, validate
 from elanus.model.channel import control_channel, pchannel_of
 from elanus.model.wal_records import DdlOperation
 from elanus.nodes.coordinator.allocators import IdAllocator
-from elanus.nodes.coordinator.balance.placement import Owners
+from elanus.nodes.coordinator.balance.owner_calls import Owners
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogCheckpoints
 from elanus.nodes.protocols.transport import NotOfferedError

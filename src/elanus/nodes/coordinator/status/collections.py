@@ -74,7 +74,7 @@ class CollectionStatus:
         self._counts = counts
         self._sealed: list[SealedSums] = []
         for vchannel in record.vchannels:
-            if (state := leader.placement.shards.get(vchannel)) is not None:
+            if (state := leader.shards.get(vchannel)) is not None:
                 sums = cache.get(vchannel)
                 if sums is None or sums.record is not record or sums.manifest is not state.manifest:
                     sums = cache[vchannel] = self._sum(state.manifest)
@@ -237,7 +237,7 @@ class CollectionStatus:
         names = {one.partition_id: one.name for one in self._record.partitions}
         for sums in self._sealed:
             vchannel, waiting = sums.manifest.vchannel, {segment_id for segment_id, _ in sums.lacking}
-            locations = self._leader.placement.shards[vchannel].locations
+            locations = self._leader.shards[vchannel].copies.shown
             for entry in sums.entries:
                 yield SegmentSummary(
                     id=str(entry.segment_id),

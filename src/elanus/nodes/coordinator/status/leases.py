@@ -34,7 +34,7 @@ def oldest_lease(leader: Leader, record: Collection) -> LeaseStatus | None:
 def _sees_dead_rows(leader: Leader, record: Collection, timestamp: int, now_ms: int) -> bool:
     """Return whether the collection's files may hold a row that was alive at the timestamp, and no longer is."""
     policy = leader.background.merges.erasure_policy(record)
-    for state in filter(None, map(leader.placement.shards.get, record.vchannels)):
+    for state in filter(None, map(leader.shards.get, record.vchannels)):
         manifest = state.manifest
         deleted_at = [file.timestamp_max for file in manifest.deletes]
         deleted_at += (vector.timestamp_max for vector in manifest.deletion_vectors)

@@ -11,7 +11,7 @@ from elanus.model.channel import collection_id_of
 from elanus.model.index import Warmup
 from elanus.model.segment import Manifest
 from elanus.model.status import JobSummary, StatusWarning
-from elanus.nodes.coordinator.balance.placement import entries_to_load, field_warmup, index_warmup, searched_metrics
+from elanus.nodes.coordinator.balance.load_orders import entries_to_load, field_warmup, index_warmup, searched_metrics
 from elanus.nodes.coordinator.balance.segment_moves import Move
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.status.jobs import FAILING_MS_MIN, WARNINGS_MAX
@@ -52,13 +52,13 @@ class MemoryNeed:
             if collection_id not in catalog.collections or leader.quarantine.reason(collection_id):
                 continue
             record, load = catalog.collections[collection_id].record, catalog.loads[collection_id].record
-            for vchannel in placement.shards.keys() & record.vchannels:
-                state, need = placement.shards[vchannel], known.get(vchannel)
+            for vchannel in leader.shards.keys() & record.vchannels:
+                state, need = leader.shards[vchannel], known.get(vchannel)
                 if need is None or need.inputs != (record, load, state.manifest):
                     need = _measure_shard(record, load, state.manifest)
                 self._shards[vchannel] = need
                 needed_bytes += load.replica_count * (need.total_bytes - (need.cold_bytes if has_caches else 0))
-                for segment_id, node_ids in state.locations.items() if fetched else ():
+                for segment_id, node_ids in state.copies.shown.items() if fetched else ():
                     needed_bytes += sum(fetched[one].get(segment_id, 0) for one in node_ids if one in fetched)
         return needed_bytes
 

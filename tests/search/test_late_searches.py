@@ -14,7 +14,7 @@ from elanus.index import registry
 from elanus.index.contract import BestRows
 from elanus.index.rescoring import rescore
 from elanus.index.scan.brute_force import search_exact
-from elanus.index.vectors import Vectors
+from elanus.index.vectors import Residency, Vectors
 from elanus.model.columns import Batch, Column
 from elanus.model.reads import Hits, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -61,6 +61,8 @@ def segment(number: int, index_type: str, metric: str) -> SealedSegment:
 def search(readers: Sequence[SealedSegment], text: str, params: dict[str, Any], *, on_disk: bool) -> Hits:
     executor = SegmentExecutor(None, random.Random(0), 1)
     executor.vectors_exceed_memory = on_disk
+    for reader in readers:
+        reader.residency = Residency.UNCERTAIN if on_disk else Residency.MEMORY
     vector = VectorQuery(field_id=VECTOR, metric=readers[0].index(VECTOR).metric, k=K, queries=QUERIES, params=params)
     read = ShardRead(vchannel="", level=ConsistencyLevel.STRONG, vector=vector, output_field_ids=(SIDE,))
     plan = executor.plan(readers, read, SCHEMA, parse_filter(text, SCHEMA), Visibility(9))

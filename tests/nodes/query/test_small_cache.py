@@ -247,6 +247,20 @@ def test_batches_groups_and_ranges_are_rescored_once(share: float) -> None:
     node.play(scenario)
 
 
+@pytest.mark.parametrize("share", [0.5, 0.12])
+def test_a_large_k_or_batch_fetches_the_vectors_at_most_once(share: float) -> None:
+    node = Node(share)
+
+    async def scenario() -> None:
+        await node.settle()
+        for query_count, k in ((1, 1000), (60, K)):
+            before = node.bucket.read_bytes
+            assert await node.count_requests(node.search(node.draw(query_count), k=k)) <= 3 * REQUESTS_MAX
+            assert node.bucket.read_bytes - before <= 1.3 * 4 * SEGMENTS * ROWS * DIMENSION
+
+    node.play(scenario)
+
+
 def test_few_rows_are_fetched_directly_if_that_takes_fewer_requests() -> None:
     node = Node(0.5)
 

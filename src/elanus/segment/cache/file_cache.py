@@ -277,18 +277,25 @@ class CachedSegmentFiles:
         """
         cache = self.file_cache
         missed: dict[CachedFile[Any], set[int]] = {}
+        used: list[CachedFile[Any]] = []
         retained = []
         while True:
-            attempt = await cache.bring(self, list(missed), blocks=missed) if missed else cache.begin(self)
+            demand = _widen_scans(missed, used)
+            attempt = await cache.bring(self, list(demand), blocks=demand) if demand else cache.begin(self)
             try:
-                return await work()
-            except CacheMissError as miss:
-                own, foreign = _split_miss(miss, [self])
-                traceback.clear_frames(miss.__traceback__)  # the frames may view evicted files
+                while True:
+                    try:
+                        return await work()
+                    except CacheMissError as miss:
+                        own, foreign = _split_miss(miss, [self])
+                        traceback.clear_frames(miss.__traceback__)  # the frames may view evicted files
+                    used += [file for file in self.all if file.is_used and file.value is not None and file.may_leave]
+                    for file, blocks in own.items():
+                        missed.setdefault(file.successor or file, set()).update(blocks)
+                    if foreign or not await cache.try_extend(attempt, own):
+                        break
             finally:
                 cache.end(self, attempt)
-            for file, blocks in own.items():
-                missed.setdefault(file.successor or file, set()).update(blocks)
             retained += [await source.fetch(sorted(blocks)) for source, blocks in foreign.items()]
 
     async def warm(self, files: Sequence[CachedFile[Any]]) -> None:
@@ -300,6 +307,17 @@ class CachedSegmentFiles:
         cache = self.file_cache
         if blocks := {file: set[int]() for file in files if cache.opens_sparse(file)}:
             cache.end(self, await cache.bring(self, list(blocks), only_if_free=True, blocks=blocks))
+
+
+def _widen_scans(missed: Mapping[CachedFile[Any], set[int]], used: Iterable[CachedFile[Any]]) -> _Demand:
+    """Return what a read is to fetch and pin. One that has missed most of a column gets all of it, and keeps `used`.
+
+    Making space for the column evicts the rest, and each further miss would fetch the column again.
+    """
+    scanned = [file for file in missed if file.is_read_by_row and 2 * BLOCK_BYTES * len(missed[file]) > file.size_bytes]
+    if not scanned:
+        return missed
+    return {file: set[int]() for file in used} | dict(missed) | dict.fromkeys(scanned)
 
 
 def _split_miss(
@@ -479,6 +497,20 @@ class FileCache:
             self.end(files, attempt)
             raise
         return attempt
+
+    async def try_extend(self, attempt: _ReadAttempt, demand: _Demand) -> bool:
+        """Fetch and pin a little more at once for a read that has pinned a whole column. Return False for any other.
+
+        If it waited for space instead, another read would evict the column meanwhile.
+        """
+        scanned_bytes = sum(file.size_bytes for file in attempt.held if file.rank is Rank.VECTORS)
+        if any(map(self._is_leaving, demand)) or not 0 < self._total_growth(demand) <= OVERDRAFT_SHARE * scanned_bytes:
+            return False
+        attempt.held = [*attempt.held, *demand]
+        for file in demand:
+            file.holder_count += 1
+        await self._fetch_all(demand)
+        return True
 
     def opens_sparse(self, file: CachedFile[Any]) -> bool:
         """Return whether opening the file now is expected to fetch only a part of it."""
@@ -691,7 +723,10 @@ class FileCache:
     async def _free_space(self, demand: _Demand) -> None:
         while True:
             needed_bytes = self._total_growth(demand)
-            self._evict_bytes(needed_bytes, demand)
+            # Waiting for another read's scan of a column costs less than losing the files that all reads need.
+            pinned = [file for file in self._near if file.holder_count and file not in demand]
+            scanned_bytes = sum(file.spare_bytes for file in pinned if file.rank is Rank.VECTORS)
+            self._evict_bytes(needed_bytes - scanned_bytes, demand)
             fits = self.resident_bytes + needed_bytes <= self.bytes_max
             is_alone = all(file in demand for file in self._near)
             if (fits or is_alone) and not any(map(self._is_leaving, demand)):

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pymilvus
 import pytest
 from pymilvus import AnnSearchRequest, DataType, Function, FunctionType, MilvusClient, MilvusException, RRFRanker
@@ -181,9 +182,11 @@ def test_each_argument_of_a_read_is_explained(client: ElanusClient, read: str, k
     compare_with_read(client, read, BASES[read] | {keyword: value} | COMPANIONS.get((read, keyword), {}))
 
 
-def test_values_that_only_explain_takes_keep_working(client: ElanusClient) -> None:
+def test_values_that_only_explain_takes_keep_working(client: ElanusClient, capfd: pytest.CaptureFixture[str]) -> None:
+    assert client.explain("items", **VECTOR, limit=2, search_params={"params": {"ef": np.int64(30)}}).results
     assert client.explain("items", filter="id == 4", output_fields=("price",)).results == [{"id": 4, "price": 1}]
     assert len(client.explain("items", filter="id >= 0", limit=0).results) == 9
+    assert "RPC error" not in capfd.readouterr().err
 
 
 def test_the_asynchronous_client_sends_the_message_too(client: ElanusClient, store: Path) -> None:

@@ -113,20 +113,23 @@ class _Diagnosis:
 
     def run(self, client: ExplainCalls) -> Any:
         """Return the `data` of the server's response."""
+        message = None
         try:
             message = build_message(client, self._read, self._collection_name, self._arguments, self._timeout)
             return client._post(*self._route_message(message), self._timeout)
         except MilvusException as error:
-            translated = self._translate(error)
+            translated = self._translate(error, is_built=message is not None)
         return client._post(*translated, self._timeout)
 
     async def run_async(self, client: AsyncExplainCalls) -> Any:
         """Like `run`."""
+        message = None
         try:
             building = build_message_async(client, self._read, self._collection_name, self._arguments, self._timeout)
-            return await client._post(*self._route_message(await building), self._timeout)
+            message = await building
+            return await client._post(*self._route_message(message), self._timeout)
         except MilvusException as error:
-            translated = self._translate(error)
+            translated = self._translate(error, is_built=message is not None)
         return await client._post(*translated, self._timeout)
 
     def _route_message(self, message: ReadMessage) -> tuple[str, dict[str, Any]]:
@@ -139,10 +142,10 @@ class _Diagnosis:
         }
         return f"{self._path}/message", body | (self._members or {"method": message.method})
 
-    def _translate(self, error: MilvusException) -> tuple[str, dict[str, Any]]:
-        """Return the path and the body to try after this error. Raises it if there are none."""
+    def _translate(self, error: MilvusException, *, is_built: bool) -> tuple[str, dict[str, Any]]:
+        """Return the path and the body to try after an error of pymilvus or the server. Raises it if there are none."""
         is_old_server = describe_unserved(f"{self._path}/message", HTTPStatus.NOT_FOUND) in error.message
-        is_bad_value = isinstance(error, ParamError) or error.code == BadParameterError.code
+        is_bad_value = not is_built or error.code == BadParameterError.code
         if not is_old_server and not is_bad_value:
             raise error
         try:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import logging
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from copy import copy
 from functools import partial
 from inspect import isawaitable
@@ -18,6 +21,8 @@ from elanus.client.keywords import KeywordCheck
 _METHODS: Final = ("Search", "HybridSearch", "Query")
 _FUTURE_KEYWORDS: Final = frozenset(("_async", "_callback"))
 """They ask for a future of the hits, and say nothing about the read."""
+_IS_BUILDING: Final = ContextVar("is building a message", default=False)
+logging.getLogger("pymilvus.decorators").addFilter(lambda _: not _IS_BUILDING.get())
 
 
 class ReadMessage(NamedTuple):
@@ -56,7 +61,8 @@ def build_message(
     builder, handler = copy(client), _intercept_reads(client._get_connection())
     builder._get_connection = lambda: handler
     try:
-        method(builder, collection_name, timeout=timeout, **arguments)
+        with _unlogged():
+            method(builder, collection_name, timeout=timeout, **arguments)
     except _Built as built:
         return built.message
     raise InvariantError(f"pymilvus's {read} has sent no request")
@@ -79,10 +85,21 @@ async def build_message_async(
     builder = copy(client)
     builder._get_connection = get_connection
     try:
-        await method(builder, collection_name, timeout=timeout, **arguments)
+        with _unlogged():
+            await method(builder, collection_name, timeout=timeout, **arguments)
     except _Built as built:
         return built.message
     raise InvariantError(f"pymilvus's {read} has sent no request")
+
+
+@contextmanager
+def _unlogged() -> Iterator[None]:
+    """Keep pymilvus from logging its refusal of a value, which the caller either overcomes or raises."""
+    token = _IS_BUILDING.set(True)
+    try:
+        yield
+    finally:
+        _IS_BUILDING.reset(token)
 
 
 def _intercept_reads(handler: Any) -> Any:

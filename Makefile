@@ -111,13 +111,13 @@ ci: ## What CI runs after `make test`: the other short tests, extended tests, a 
 
 test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, an install on a bare system, the newest Python, other people's packages, Wine: hours
 	@.venv/bin/uv pip install --quiet --python $(PY) atheris || echo "The coverage-guided fuzzers will be skipped."
-	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-workers test-older-client test-bare test-newest-python \
-		test-versions test-integrations
-	@if command -v wine >/dev/null && command -v micromamba >/dev/null; then $(MAKE) test-windows; else echo "Skipped: test-windows needs wine and micromamba."; fi
+	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-workers test-older-client test-bare test-newest-python
 	@CI=1 $(PY) tools/test_brokers.py --clusters
 	@$(PY) tools/check_wheel.py --all
 	@$(PY) tools/check_environments.py pipelines
 	@if tests/kubernetes/build_guest.sh --check; then $(MAKE) test-kubernetes; fi
+	@$(MAKE) --keep-going test-versions test-integrations
+	@if command -v wine >/dev/null && command -v micromamba >/dev/null; then $(MAKE) test-windows; else echo "Skipped: test-windows needs wine and micromamba."; fi
 
 # Each of these uses one core.
 test-single-core: $(READY_DEV)

@@ -5,7 +5,7 @@ size of cache it gets new query nodes, whose requests are counted once their cac
 LanceDB searches the same rows in the same bucket, with as much memory for its index cache, and with the fewest probes
 that reach the recall. The exit code is 0 if the recall held, the caches kept to their limit, and no process was killed.
 
-It takes about twenty minutes. `--brief` takes one, with a few megabytes.
+It takes about an hour. `--brief` takes three minutes, with 90 MiB.
 """
 
 from __future__ import annotations
@@ -302,7 +302,7 @@ def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--only-filters", action="store_true", help="only the plain and the filtered searches")
     parser.add_argument("--previous", action="store_true", help="also the previous release, which writes the files")
     parser.add_argument("--no-peer", action="store_true", help="leave LanceDB out")
-    parser.add_argument("--brief", action="store_true", help="a few megabytes, in a minute")
+    parser.add_argument("--brief", action="store_true", help="90 MiB and one size of cache")
     options = parser.parse_args(arguments)
     if options.brief:
         options.rows, options.shares, options.small, options.queries, options.no_peer = 18_000, [0.4], 2, 6, True

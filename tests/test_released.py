@@ -121,3 +121,7 @@ def test_every_alias_resolves_and_hides_no_current_name():
 def test_comparison_finds_each_kind_of_break(then, now, problem, aliases):
     found = list_api.compare_parameters(list_api.parse_parameters(then), list_api.parse_parameters(now))
     assert found == (problem, aliases)
+
+
+def test_a_constant_that_elanus_no_longer_uses_keeps_its_value() -> None:
+    assert import_module("elanus.nodes.coordinator.balance.segment_balancer").MOVES_MAX == 4

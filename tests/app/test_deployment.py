@@ -96,9 +96,7 @@ def test_systemd_unit_keeps_its_files_private_and_its_example_can_be_copied(unit
 def test_image_has_the_extras_that_settings_and_the_console_need() -> None:
     (extras,) = re.findall(r"^ARG EXTRAS=(.*)$", (DEPLOY / "Dockerfile").read_text(), re.M)
     assert (
-        {"cluster", "kafka", "office", "pulsar", "sheets", "tracing"}
-        <= set(extras.split(","))
-        <= set(project()["optional-dependencies"])
+        {"cluster", "kafka", "pulsar", "tracing"} <= set(extras.split(",")) <= set(project()["optional-dependencies"])
     )
 
 

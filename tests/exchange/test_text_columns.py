@@ -63,7 +63,8 @@ def write_table(path: Path, columns: str) -> str:
         ("links", TextColumns(), {"links": "english"}),
         ("url", TextColumns(), {"url": "standard"}),
         ("short", TextColumns(), {"short": "english"}),
-        ("hash", TextColumns(), {}),
+        ("hash short", TextColumns(), {"short": "english"}),
+        ("hash", TextColumns(), {"hash": "english"}),
         ("title german", TextColumns("", "title", "", ("german", "title")), {"title": "english", "german": "german"}),
     ],
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from http import HTTPStatus
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from pymilvus.exceptions import MilvusException, ParamError
@@ -12,10 +12,12 @@ from pymilvus.exceptions import MilvusException, ParamError
 from elanus.base.telemetry.profile import Stage
 from elanus.base.telemetry.profile_report import as_html, as_text
 from elanus.client.read_bodies import choose_read, read_body
-from elanus.client.read_messages import ReadMessage, build_message, build_message_async
 from elanus.client.route_client import describe_unserved
 from elanus.model.errors import BadParameterError
 from elanus.model.explain import Advice, WhyNot
+
+if TYPE_CHECKING:
+    from elanus.client.read_messages import ReadMessage
 
 _NO_KEY: Final = object()
 
@@ -49,6 +51,11 @@ class ExplainCalls:
     def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
         raise NotImplementedError
 
+    def _build_message(self, *read: Any) -> ReadMessage:
+        from elanus.client.read_messages import build_message  # A plain client's pymilvus lacks what this imports.
+
+        return build_message(self, *read)
+
     def explain(
         self, collection_name: str, data: Any = None, *, timeout: float | None = None, **arguments: Any
     ) -> Explanation:
@@ -76,6 +83,11 @@ class AsyncExplainCalls:
 
     async def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
         raise NotImplementedError
+
+    async def _build_message(self, *read: Any) -> ReadMessage:
+        from elanus.client.read_messages import build_message_async
+
+        return await build_message_async(self, *read)
 
     async def explain(
         self, collection_name: str, data: Any = None, *, timeout: float | None = None, **arguments: Any
@@ -115,7 +127,7 @@ class _Diagnosis:
         """Return the `data` of the server's response."""
         message = None
         try:
-            message = build_message(client, self._read, self._collection_name, self._arguments, self._timeout)
+            message = client._build_message(self._read, self._collection_name, self._arguments, self._timeout)
             return client._post(*self._route_message(message), self._timeout)
         except MilvusException as error:
             translated = self._translate(error, is_built=message is not None)
@@ -125,8 +137,7 @@ class _Diagnosis:
         """Like `run`."""
         message = None
         try:
-            building = build_message_async(client, self._read, self._collection_name, self._arguments, self._timeout)
-            message = await building
+            message = await client._build_message(self._read, self._collection_name, self._arguments, self._timeout)
             return await client._post(*self._route_message(message), self._timeout)
         except MilvusException as error:
             translated = self._translate(error, is_built=message is not None)

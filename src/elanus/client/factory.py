@@ -32,6 +32,9 @@ class PlainClient(ExplainCalls, TypedCalls, MilvusClient):
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
         super().__init__(*args, **options)
 
+    def _build_message(self, *read: Any) -> NoReturn:
+        _refuse("/elanus/explain")
+
     def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
         _refuse(path)
 
@@ -55,6 +58,9 @@ class AsyncPlainClient(AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
         await super().close()
         if self._embedded is not None:
             self._embedded.close()
+
+    async def _build_message(self, *read: Any) -> NoReturn:
+        _refuse("/elanus/explain")
 
     async def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
         _refuse(path)

@@ -75,6 +75,8 @@ def test_every_command_works_on_the_secured_server(
         "leases notes --from",
         "fork notes copy --from",
         "erase copy --yes --from",
+        "drop copy --yes --from",
+        "list --from",
         "restore backups --collection notes=restored --to",
     ):
         run(command, root)

@@ -803,7 +803,7 @@ def test_passages_show_their_source_and_a_dropped_document_its_command(
     expect(hit.locator(".row > *")).to_have_text(["kite.md:5", "Kite > Food"])
     expect(hit.locator("p")).to_have_text("The kite eats <b>mice")
     expect(hit.locator("p")).to_have_css("white-space", "pre-wrap")
-    tab.shows("BM25 of text")
+    tab.shows("BM25 of path, text")
     expect(hit.locator("mark")).to_have_text(["kite", "mice"])
     expect(page.locator(".hits")).to_contain_text("owl.pdf, page 2")
     tab.check_accessible()

@@ -64,7 +64,7 @@ def test_exact_search_scans_the_codes_of_a_graph(metric: Metric, monkeypatch: py
     assert KERNEL.wait()
     vectors = np.random.default_rng(4).normal(size=(3000, 96)).astype(np.float32)
     vectors[100:130] = vectors[100] * (1 + np.float32(1e-7) * vectors[:30])
-    built = ResolvedIndex("HNSW", metric, {"M": 8, "efConstruction": 20}, True)
+    built = ResolvedIndex("HNSW", metric, {"M": 32, "efConstruction": 20}, True)  # 30 rows do not crowd a code.
     index = registry.load(memoryview(b"".join(registry.build(built, vectors, 1))))
     column, scanned = Vectors(vectors), list[int]()
 

@@ -134,7 +134,9 @@ class IndexFiles:
             return opened
 
         open_lazily = open_index if has_blocks(index) and not in_memory else None
-        return files.add(index.file, open_index, stays=in_memory and not is_on_disk, open_lazily=open_lazily)
+        added = files.add(index.file, open_index, stays=in_memory and not is_on_disk, open_lazily=open_lazily)
+        added.is_viewed = not in_memory
+        return added
 
     async def _open(
         self, index: IndexFile, data: memoryview, blocks: BlockVerifier | None, *, is_on_disk: bool, in_memory: bool

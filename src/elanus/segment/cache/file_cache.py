@@ -96,7 +96,7 @@ class CachedFile(Generic[T]):
         *("coming", "files", "holder_count", "is_lent", "is_used", "miss_count"),
         *("open", "open_lazily", "ref", "stays", "usage", "value"),
         *("charged_bytes", "fetch_count", "may_be_sparse", "may_leave", "opening_blocks", "sparse"),
-        *("_tail_bytes", "code_bytes", "data", "is_read_by_row", "successor"),
+        *("_tail_bytes", "code_bytes", "data", "is_read_by_row", "is_viewed", "successor"),
     )
 
     def __init__(self, files: CachedSegmentFiles, ref: FileRef, open: Opener[T], *, stays: bool) -> None:
@@ -127,6 +127,8 @@ class CachedFile(Generic[T]):
         """Whether searches read only a few rows of the file."""
         self.code_bytes = 0
         """The size of the part before a graph's footer that can serve its searches alone; 0 if there is none."""
+        self.is_viewed = not stays
+        """Whether `value` views the mapped file. Otherwise nothing may keep the mapping."""
         self.data: memoryview | None = None
         """The bytes that `value` views."""
         self._tail_bytes = 0
@@ -137,7 +139,7 @@ class CachedFile(Generic[T]):
     def publish(self, value: T, data: memoryview) -> None:
         """Give readers the opened file, which was made from `data`."""
         self.value = value
-        self.data = None if self.stays else data
+        self.data = data if self.is_viewed else None
         if self.may_leave and self.open_lazily is not None:
             self._tail_bytes = self.size_bytes - body_bytes(data)
 

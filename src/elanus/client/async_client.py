@@ -29,6 +29,7 @@ from elanus.client.internals import (
 )
 from elanus.client.keywords import KeywordCheck, guard_keywords
 from elanus.client.per_loop import PerLoop
+from elanus.client.read_messages import ReadMessage, build_message_async
 from elanus.client.row_edits import AsyncEditCalls
 from elanus.client.signatures import AsyncTypedCalls
 from elanus.client.string_keys import KeyFilters
@@ -130,6 +131,9 @@ class AsyncElanusClient(AsyncEditCalls, AsyncExplainCalls, AsyncTypedCalls, KeyF
         reply = await self._post(path, body, timeout)
         (await self._connected()).remember_write(self, body["collectionName"], reply["timestamp"])
         return reply
+
+    async def _build_message(self, *read: Any) -> ReadMessage:
+        return await build_message_async(self, *read)
 
     async def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
         """Call a REST route like `ElanusClient._post`, on a thread."""

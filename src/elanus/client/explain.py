@@ -52,9 +52,7 @@ class ExplainCalls:
         raise NotImplementedError
 
     def _build_message(self, *read: Any) -> ReadMessage:
-        from elanus.client.read_messages import build_message  # A plain client's pymilvus lacks what this imports.
-
-        return build_message(self, *read)
+        raise NotImplementedError
 
     def explain(
         self, collection_name: str, data: Any = None, *, timeout: float | None = None, **arguments: Any
@@ -85,9 +83,7 @@ class AsyncExplainCalls:
         raise NotImplementedError
 
     async def _build_message(self, *read: Any) -> ReadMessage:
-        from elanus.client.read_messages import build_message_async
-
-        return await build_message_async(self, *read)
+        raise NotImplementedError
 
     async def explain(
         self, collection_name: str, data: Any = None, *, timeout: float | None = None, **arguments: Any

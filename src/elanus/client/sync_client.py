@@ -17,6 +17,7 @@ from elanus.client.explain import ExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
 from elanus.client.internals import database_of, verify_client, view_of
 from elanus.client.keywords import KeywordCheck, guard_keywords
+from elanus.client.read_messages import ReadMessage, build_message
 from elanus.client.row_edits import EditCalls
 from elanus.client.signatures import TypedCalls
 from elanus.client.string_keys import KeyIterators
@@ -107,6 +108,9 @@ class ElanusClient(EditCalls, ExplainCalls, TypedCalls, KeyIterators, MilvusClie
         reply = self._post(path, body, timeout)
         self._bind().remember_write(self, body["collectionName"], reply["timestamp"])
         return reply
+
+    def _build_message(self, *read: Any) -> ReadMessage:
+        return build_message(self, *read)
 
     def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
         """Call a REST route with this client's credentials and database, and return the response's `data`.

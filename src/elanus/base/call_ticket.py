@@ -31,6 +31,8 @@ class Ticket(msgspec.Struct, gc=False):
     """A call can have several parts that wait for threads. These two say what has become of its first."""
     has_ended: bool = False
     is_write: bool = False
+    shared_s: float = 0.0
+    """Its part of the time of a read that it shared with other calls. `used_s` does not include it."""
 
 
 CURRENT_TICKET: Final[ContextVar[Ticket | None]] = ContextVar("ticket", default=None)

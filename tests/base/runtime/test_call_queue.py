@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import statistics
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -172,6 +173,74 @@ def play(scenario: Callable[[Server], Any]) -> None:
     asyncio.run(scenario(Server()))
 
 
+async def pass_turn() -> None:
+    for _ in range(call_queue.TURN_ITERATIONS):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("read_s", [0.0005, 0.005, 0.05])
+def test_shared_read_does_not_shorten_turns_and_is_charged(read_s: float) -> None:
+    """A read's cost is fixed, so a search that runs alone pays all of it."""
+
+    async def scenario(server: Server) -> None:
+        group: list[Ticket] = []
+        sizes = []
+
+        async def search(ticket: Ticket) -> None:
+            server.now_s += TURN_S / 10
+            if not ticket.has_company:
+                server.now_s += read_s
+                return
+            group.append(ticket)
+            await asyncio.sleep(0)
+            if group:
+                sizes.append(len(group))
+                for member in group:
+                    member.shared_s += read_s / len(group)
+                group.clear()
+
+        async def keep_calling(connection: int) -> None:
+            for _ in range(40):
+                ticket = Ticket(("ada", ""), ("", connection))
+                await server.queue.run(ticket, search, ticket)
+
+        for connection in range(16):  # Each connection has been measured alone.
+            server.queue.loop_lane.waiters.push(("ada", ""), ("", connection), None)  # type: ignore[arg-type]
+            server.queue.loop_lane.waiters.pop()[1].cost_s = read_s
+        await asyncio.gather(*map(keep_calling, range(16)))
+        assert statistics.median(sizes[-20:]) >= 6
+        assert server.queue.loop_lane.waiters._accounts["ada", ""].used_s >= read_s * len(sizes)
+
+    play(scenario)
+
+
+def test_call_of_many_steps_waits_for_few_turns() -> None:
+    async def scenario(server: Server) -> None:
+        async def write() -> None:
+            for _ in range(12):
+                await asyncio.sleep(0)
+
+        backlog = [server.call("", number % 16, "search", TURN_S / 4) for number in range(600)]
+        await backlog[200]
+        sent_s = server.now_s
+        await server.queue.run(Ticket(("bo", ""), ("", 99), is_write=True), write)
+        assert server.now_s - sent_s < 6 * TURN_S
+        await asyncio.gather(*backlog)
+
+    play(scenario)
+
+
+def test_caller_who_is_alone_waits_for_nothing_after_a_crowd() -> None:
+    async def scenario(server: Server) -> None:
+        await asyncio.gather(*(server.call("", number, number, 0.0001) for number in range(16)))
+        await pass_turn()
+        alone = server.call("", 0, "alone", 0.0001)
+        await asyncio.sleep(0)
+        assert alone.done()
+
+    play(scenario)
+
+
 def test_call_beside_a_backlog_waits_for_a_few_turns_at_most() -> None:
     async def scenario(server: Server) -> None:
         backlog = [server.call("greedy", number % 32, "heavy", 0.004) for number in range(320)]
@@ -208,7 +277,7 @@ def test_overloaded_flow_starts_its_newest_reads_and_keeps_the_order_of_its_writ
 
         async def read(sent_s: float) -> None:
             waits_s.append(server.now_s - sent_s)
-            server.now_s += TURN_S
+            server.now_s += TURN_S / call_queue.TURN_CALLS_MIN
 
         async def call(timeout_s: float, start: Any, argument: Any) -> None:
             await server.queue.run(Ticket(("", ""), ("", 0), server.now_s + timeout_s), start, argument)
@@ -216,14 +285,14 @@ def test_overloaded_flow_starts_its_newest_reads_and_keeps_the_order_of_its_writ
         async def write(number: int) -> None:
             writes.append(number)
 
-        for number in range(200):  # Each turn has time for one read, and gets three.
-            tasks += [asyncio.create_task(call(0.1, read, server.now_s)) for _ in range(3)]
+        for number in range(200):  # Each turn has time for two reads, and gets six.
+            tasks += [asyncio.create_task(call(0.1, read, server.now_s)) for _ in range(6)]
             if number % 10 == 0:
                 tasks.append(asyncio.create_task(call(inf, write, number)))
-            await asyncio.sleep(0)
-        steady_waits_s = waits_s[100:]
+            await pass_turn()
+        steady_waits_s = waits_s[200:]
         await asyncio.gather(*tasks, return_exceptions=True)
-        assert max(waits_s[:100]) > 0.05, "reads start in their order until one is refused"
+        assert max(waits_s[:200]) > 0.05, "reads start in their order until one is refused"
         assert steady_waits_s and max(steady_waits_s) < 0.03, "in their order they would wait for 0.06 s"
         assert writes == list(range(0, 200, 10))
 
@@ -243,7 +312,7 @@ def test_read_with_a_long_timeout_holds_up_no_write_of_an_overloaded_flow() -> N
             timeouts_s = (0.1, 0.1, 0.1 if number % 5 else 30)
             tasks += [server.call("ada", 0, number, TURN_S, timeout_s=timeout_s) for timeout_s in timeouts_s]
             tasks.append(asyncio.create_task(call(server.now_s)))
-            await asyncio.sleep(0)
+            await pass_turn()
         await asyncio.gather(*tasks, return_exceptions=True)
         assert len(waits_s) == 600 and max(waits_s) < 0.3
 

@@ -5,8 +5,9 @@ request that it has read, in order, whether or not its client still waits. Rules
 
 1. The first call of a loop iteration starts at once if nothing waits. So do the writes that follow it within `TURN_S`,
    or the first would get a WAL append of its own. Any other call waits, where a cancellation reaches it.
-2. Each iteration has one *turn*, which starts calls for an estimated `TURN_S`, in the order of `fair_queue`. A turn
-   only starts them: a call that then waits for something holds up no other.
+2. A *turn* starts calls for an estimated `TURN_S`, in the order of `fair_queue`. A read that merged searches share does
+   not count, or costlier searches would be merged less and so cost still more. A turn only starts the calls: one that
+   then waits for something holds up no other. Turns are `TURN_ITERATIONS` apart.
 3. A read that has waited for most of its remaining time is *late*. It is refused if a call waits that will not be late
    even at this read's deadline: calls keep coming, and those that start need time to finish. Otherwise it is part of a
    burst, and runs unless it has expired. It never costs its flow's other calls their place in the round.
@@ -44,7 +45,14 @@ Charge = tuple[Flow[Any], float]
 """A call's flow, and its estimated cost."""
 
 TURN_S: Final = 0.003
-"""A longer turn merges more searches, but with 8 ms an overloaded cluster answers almost none in time."""
+"""A longer turn merges more searches, but other accounts and writes wait for its end."""
+TURN_CALLS_MIN: Final = 2
+"""However costly they seem, since only searches that start together find out that they can be merged."""
+TURN_ITERATIONS: Final = 5
+"""The loop iterations from one turn to the next, in which merged searches start, read and reply.
+
+A write takes a dozen iterations, and would wait for a turn in each if each had one. An idle one costs microseconds.
+"""
 WAITING_SHARE_MAX: Final = 0.6
 """The part of its remaining time after which a read in one queue is late."""
 NEWEST_FIRST_S: Final = 1.0
@@ -309,7 +317,7 @@ class CallQueue:
         try:
             return await measure_steps(start(*arguments), ticket, self._now_s)
         finally:
-            flow.record_usage(ticket.used_s)
+            flow.record_usage(ticket.used_s, ticket.shared_s)
 
     async def _run_in_turn(
         self, ticket: Ticket, start: Callable[..., Coroutine[Any, Any, T]], arguments: tuple[Any, ...]
@@ -329,20 +337,27 @@ class CallQueue:
         if total_bytes := self._bytes_by_connection.pop(connection, 0) + size_bytes:
             self._bytes_by_connection[connection] = total_bytes
 
+    def _await_turn(self, loop: asyncio.AbstractEventLoop, iteration_count: int) -> None:
+        if iteration_count > 1:
+            loop.call_soon(self._await_turn, loop, iteration_count - 1)
+        else:
+            loop.call_soon(self._take_turn, loop)
+
     def _take_turn(self, loop: asyncio.AbstractEventLoop) -> None:
         lane, self._writes_start_until_s = self.loop_lane, -inf
         if not lane.waiters.length:
             self._turn_loop = None
             return
-        left_s, tickets = TURN_S, []
+        left_s = TURN_S
+        tickets: list[Ticket] = []
         try:
-            while left_s > 0 and lane.waiters.length:
+            while lane.waiters.length and (left_s > 0 or 0 < len(tickets) < TURN_CALLS_MIN):
                 ticket, cost_s = lane.start_next()
                 left_s -= cost_s
                 if ticket is not None:
                     tickets.append(ticket)
         finally:  # A waiter's exception must not stop the queue.
-            loop.call_soon(self._take_turn, loop)
+            self._await_turn(loop, TURN_ITERATIONS)
         if len(tickets) > 1:
             counts = Counter(ticket.account for ticket in tickets)
             for ticket in tickets:

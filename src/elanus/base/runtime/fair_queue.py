@@ -51,13 +51,16 @@ class Flow(_Share, Generic[T]):
         """When the queue's owner last refused one of the items, and how long that one was allowed to wait."""
         self.waiting: deque[T] = deque()
 
-    def record_usage(self, used_s: float | None) -> None:
-        """Record the time that an item used; None if it did not run."""
+    def record_usage(self, used_s: float | None, shared_s: float = 0.0) -> None:
+        """Record the time that an item used; None if it did not run.
+
+        `shared_s` is its part of work that several items did together. It is charged, but left out of the estimate.
+        """
         cost_s = max(used_s or 0.0, COST_MIN_S)
         if used_s is not None:
             self.cost_s += SMOOTHING * (cost_s - self.cost_s)
-        self.used_s += cost_s
-        self.account.used_s += cost_s
+        self.used_s += cost_s + shared_s
+        self.account.used_s += cost_s + shared_s
 
 
 class FairQueue(Generic[T]):

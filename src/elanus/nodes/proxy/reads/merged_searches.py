@@ -152,7 +152,7 @@ class SearchMerger:
         finally:
             ticket.has_ended = True
             for member, hits in zip(members, results, strict=True):
-                member.ticket.used_s += ticket.used_s / len(members)
+                member.ticket.shared_s += ticket.used_s / len(members)
                 member.ticket.waited_s += ticket.waited_s
                 if not member.hits.done():
                     member.hits.set_result(hits)

@@ -144,3 +144,46 @@ def test_the_status_warns_once_unindexed_rows_have_grown_for_ten_minutes(build_s
             assert await list_warnings() == ["index_backlog"] * warns
 
     run(scenario, Options(compacts=False))
+
+
+@pytest.mark.parametrize(
+    ("burst_rows", "searched_s_ago", "keeps_writing", "built_rows"),
+    [
+        (1100, 0, False, [1100, 4400]),
+        (1100, 0, True, [1100]),
+        (1100, None, False, [4400]),
+        (1100, 100, False, [4400]),
+        (1050, 0, False, [4350]),
+        (1700, 0, False, [5000]),
+    ],
+)
+def test_a_burst_is_indexed_before_its_merge_only_while_it_is_searched(
+    burst_rows: int,
+    searched_s_ago: float | None,
+    keeps_writing: bool,
+    built_rows: list[int],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("elanus.nodes.coordinator.jobs.index_builds.BURST_ROWS_MIN", 1050)
+    monkeypatch.setattr("elanus.nodes.coordinator.jobs.index_builds.build_s", lambda *_: 45.0)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="IVF_FLAT", properties={"default_indexes.enabled": "false"})
+        await client.insert([row(key, vector=VECTORS[key]) for key in range(3300)])
+        await client.flush()
+        await world.sleep(60)
+        if searched_s_ago is not None:
+            await client.search(VECTORS[0])
+            await world.sleep(searched_s_ago)
+        await client.ids("id == 1")  # A query scans no vectors.
+        with mock.patch.object(DataNode, "build", autospec=True, side_effect=DataNode.build) as build:
+            await client.insert([row(3300 + key, vector=VECTORS[key]) for key in range(burst_rows)])
+            await client.flush()
+            for key in range(30):
+                if keeps_writing:
+                    await client.insert([row(-1 - key)])
+                await world.sleep(1)
+        assert [call.args[1].entry.row_count for call in build.call_args_list] == built_rows
+
+    run(scenario)

@@ -531,7 +531,8 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     `row_counts`: growing rows by partition, not counting deletes. `served_version`: the manifest version of the current
     view (-1: none). `pinned_version`: the oldest version that reads still use. `is_sealing`: a requested flush is
     unfinished. `unfilled_rows`: by field id, the growing rows that were written before a function was added.
-    `is_filling`: the last flush was for its size, so more rows are to be expected.
+    `is_filling`: the last flush was for its size, so more rows are to be expected. `is_searched`: it had a search
+    lately.
     """
 
     vchannel: str
@@ -547,6 +548,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     unfilled_rows: dict[int, int] = {}
     has_unflushed_deletes: bool = False
     is_filling: bool = False
+    is_searched: bool = False
 
 
 class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSource, ShardUseSource, Protocol):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from typing import Final
 
 import msgspec
 
@@ -70,6 +71,9 @@ from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.search.execute import SegmentExecutor
 from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, finish_all
 from elanus.wal.log import Log, RestartableLog, SharedLog
+
+SEARCH_PAUSE_S_MAX: Final = 60.0
+"""A shard counts as being searched for this long after a search."""
 
 
 class StreamingNode:
@@ -350,6 +354,8 @@ class StreamingNode:
         if shard is None or read.vchannel in owned.channel.deferred or read.schema_version > shard.schema.version:
             return defer(WaitReason.RECOVERY, partial(self._prepare_and_start, read, budget, caller))
         self._cache.use_count = shard.last_use = self._cache.use_count + 1  # `note_use`, without a call
+        if read.vector is not None:
+            shard.searched_s = self._storage.runtime.clock.monotonic_s()
         return owned.delegator.start(read, budget, caller)
 
     async def _prepare_and_start(self, read: ShardRead, budget: LoopBudget, caller: QueryNodeCaller) -> StartedRead:
@@ -399,8 +405,10 @@ class StreamingNode:
         await self._ownership.recover(vchannel)
         if (status := self._cache.dormant_status(vchannel)) is not None:
             return status
-        status = self._channels.of_shard(vchannel).channel.shard(vchannel).status()
-        return msgspec.structs.replace(status, is_sealing=self._scheduler.is_flushing(vchannel))
+        shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
+        is_sealing = self._scheduler.is_flushing(vchannel)
+        is_searched = self._storage.runtime.clock.monotonic_s() - shard.searched_s < SEARCH_PAUSE_S_MAX
+        return msgspec.structs.replace(shard.status(), is_sealing=is_sealing, is_searched=is_searched)
 
     async def pass_timestamp(self, pchannel: str, timestamp: int) -> int:
         owned = self._channels.get(pchannel)

@@ -45,9 +45,10 @@ class PrimaryStreamingNode(StreamingNode):
         self._log.replayed(pchannel, self._channels[pchannel].channel.applied)
 
     def note_reads(self, vchannels: Iterable[str]) -> None:
-        """Count a worker's reads as uses of these shards, which keeps them open."""
+        """Count a worker's reads as uses of these shards, which keeps them open, and as searches."""
         for shard in filter(None, map(self._channels.find_shard, vchannels)):
             self._cache.note_use(shard)
+            shard.searched_s = self._storage.runtime.clock.monotonic_s()
 
 
 class ReadWorkerRecovery(ChannelRecovery):

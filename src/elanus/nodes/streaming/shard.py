@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
+from math import inf
 from operator import attrgetter
 from typing import Any, Final
 
@@ -165,6 +166,8 @@ class Shard:
         """Whether its rows caused a flush by their size, and it has not been idle or flushed on request since."""
         self.last_use = 0
         """See `dormancy.ShardCache.use_count`."""
+        self.searched_s = -inf
+        """When a vector search last started, on the monotonic clock."""
         self.quarantine = ""
         """Why the state in memory may be wrong. If set, the shard is not read, written or flushed."""
         self.unloaded_reason = ""

@@ -10,7 +10,8 @@ in the shard's delete files, and the policy estimates which segments they hit.
 
 Building an index takes far longer than merging. So no index is built for a segment that a running merge will replace.
 For at most the build's own duration, it also waits for a merge that can start once those have finished, or for a future
-merge with rows that are still growing. Searches use an interim index meanwhile.
+merge with rows that are still growing. Searches use an interim index meanwhile. A burst is the exception: see
+`index_builds`.
 """
 
 from __future__ import annotations

@@ -120,8 +120,12 @@ class Merges:
         is_idle: bool,
         *,
         is_ingesting: bool = False,
+        burst_ids: Set[int] = frozenset(),
     ) -> MergePlan:
-        """Start the merges that can run now. `is_idle` refers to the manifest, and `is_ingesting` to growing rows."""
+        """Start the merges that can run now. `is_idle` refers to the manifest, and `is_ingesting` to growing rows.
+
+        The segments `burst_ids` are left to their index builds.
+        """
         merging = self._running_inputs(collection.collection_id)
         replaced = {segment_id for segment_ids in merging for segment_id in segment_ids}
         for merge in self.manual.waiting(collection.collection_id, manifest):
@@ -132,7 +136,7 @@ class Merges:
         replaced |= self.manual.in_passes(manifest)
         builds = self._tasks.of(collection.collection_id, TaskKind.BUILD)
         building = {segment_id for task in builds for segment_id in task.segment_ids}
-        busy_ids = replaced | building
+        busy_ids = replaced | building | burst_ids
         free = without_segments(manifest, busy_ids)
         few = msgspec.structs.replace(policy, merge_count_min=2, expects_flushes=False)
         compacts = self._tasks.compacts(collection)
@@ -154,7 +158,7 @@ class Merges:
         if not compacts:
             return MergePlan(replaced, msgspec.structs.replace(manifest, segments=()), False)
         waits = bool(plan_compactions(without_segments(free, replaced), few))
-        soon = merged_soon(manifest, merging, eventual) - replaced
+        soon = merged_soon(manifest, merging, eventual) - replaced - burst_ids
         soon -= {entry.segment_id for inputs in postponed for entry in inputs}  # A first build does not wait for them.
         if merging:
             soon &= {entry.segment_id for entry in manifest.segments if self._may_await_merge(collection, entry)}

@@ -12,7 +12,8 @@ idle for `IDLE_S`, as do builds on the segments that they would replace. A shard
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -242,6 +243,7 @@ class BackgroundScheduler:
         is_ingesting = is_idle and await self._is_ingesting(vchannel)
         if is_ingesting and (work := self._queue.states.get(collection.collection_id)) is not None:
             work.is_ingesting = True
+        burst_ids = await self._find_searched_burst(collection, settled, vchannel)
         state = await self._tasks.shards.read_cached(vchannel)
         if state is None or self._resolver.is_resolving(collection.collection_id, vchannel):
             return False
@@ -254,7 +256,7 @@ class BackgroundScheduler:
         policy = self.merges.policy(collection, manifest)
         self._await_erasure(collection, changed)  # first, so that no segment becomes due unnoticed in between
         replaced, idle, merges_wait = self.merges.start_due(
-            collection, changed, policy, is_idle, is_ingesting=is_ingesting
+            collection, changed, policy, is_idle, is_ingesting=is_ingesting, burst_ids=burst_ids
         )
         self._await_reclaimable(collection, idle, policy)
         if self._tasks.resolves_deletes:
@@ -263,7 +265,8 @@ class BackgroundScheduler:
             self._tasks.check_in(collection.collection_id, UPGRADE_CHECK_S)
         replaced |= await self.backfills.start_due(collection, manifest, replaced)
         self._tasks.check_in(collection.collection_id, self.backfills.pause_s(collection))
-        builds_wait = await self.builds.start_due(collection, without_segments(changed, replaced), self.merges.split)
+        remaining = without_segments(changed, replaced)
+        builds_wait = await self.builds.start_due(collection, remaining, self.merges.split, burst_ids)
         is_busy = self._tasks.of(collection.collection_id) or self._compactions.is_waiting(collection.collection_id)
         if not (is_busy or merges_wait or builds_wait):
             settled.remember(collection, manifest)
@@ -280,6 +283,17 @@ class BackgroundScheduler:
             return False  # The channel has no owner, so it receives no writes.
         now_ms = self._runtime.clock.now_ms()
         return expects_more_rows(state.manifest, status, now_ms, self._tasks.limits.index_rows_min)
+
+    async def _find_searched_burst(self, collection: Collection, settled: SettledShards, vchannel: str) -> Set[int]:
+        """Return the segments of the shard's burst (see `index_builds`), or none if nobody searches the shard."""
+        state = await self._tasks.shards.read_cached(vchannel)
+        if state is None:
+            return set()
+        burst_ids = self.builds.find_burst(collection, state.manifest, settled.unsettled(collection, state.manifest))
+        with suppress(ElanusError):  # A channel without an owner is not searched.
+            if burst_ids and (await self._tasks.owner_calls.status(vchannel)).is_searched:
+                return burst_ids
+        return set()
 
     async def _drop_files(self, collection: Collection, manifest: Manifest) -> None:
         """Remove the files of dropped indexes and fields from the manifest, so they are unloaded and collected."""

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import random
 import tracemalloc
+from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from itertools import product
+from threading import Barrier
+from unittest.mock import patch
 
 import msgspec
 import numpy as np
@@ -17,6 +20,7 @@ from hypothesis import strategies as st
 from elanus.base.jit import is_compiled
 from elanus.expr import FilterError, evaluate, parse_filter
 from elanus.expr.binding.bound_tree import IsNull, MatchText, Operand, OperandKind
+from elanus.expr.column_source import ShredCache
 from elanus.index.registry import build_scalar, load_scalar
 from elanus.index.scalars import text_index as word_indexing
 from elanus.index.scalars.contract import ScalarIndex
@@ -120,6 +124,27 @@ def test_text_and_phrase_match_agree_with_reference(
                 assert found.tolist() == expected[count // 2 : count]
     finally:
         token_cache.CHUNK_ROWS_MAX, word_indexing.SPAN_CACHE_MAX = rows_max, spans_max
+
+
+def test_concurrent_matches_analyze_each_text_once() -> None:
+    column = Column(pa.array([f"word{number % 7} and more" for number in range(20_000)], pa.large_string()))
+    test, caches, barrier = term_match(ANALYZER, "word3"), ShredCache(), Barrier(8)
+
+    def match(row_count: int) -> int:
+        barrier.wait()
+        cached = caches.get_or_create(("texts",), AnalyzedTextCache)
+        return int(cached.passing(test, column.slice(0, row_count), ANALYZER).sum())
+
+    with patch.object(Occurrences, "of", side_effect=Occurrences.of) as invert, ThreadPoolExecutor(8) as pool:
+        assert list(pool.map(match, [7000, 14_000] * 4)) == [1000, 2000] * 4
+    assert sum(len(call.args[0].offsets) - 1 for call in invert.call_args_list) == 14_000
+
+
+def test_ever_smaller_writes_leave_few_chunks() -> None:
+    column, cached = Column(pa.array(["a b"] * 2000, pa.large_string())), AnalyzedTextCache()
+    for step in range(60, 0, -1):
+        cached.passing(term_match(ANALYZER, "a"), column.slice(0, cached.row_count + step), ANALYZER)
+        assert len(cached._chunks) <= cached.row_count.bit_length()
 
 
 @cache

@@ -8,6 +8,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar, runtime_checkable
 import numpy as np
 
 from elanus.base.lru import LruCache
+from elanus.base.runtime.thread_pools import thread_lock
 from elanus.model.columns import Column, Mask, Rows
 
 SHRED_ENTRIES_MAX: Final = 32
@@ -50,16 +51,25 @@ class ShredCache:
     It is bounded in entries and bytes. Compute threads may share it; at worst an entry is computed twice.
     """
 
-    __slots__ = ("_entries",)
+    __slots__ = ("_creating", "_entries")
 
     def __init__(self, row_count: int = 0) -> None:
         bytes_max = max(SHRED_BYTES_MAX, SHRED_ROW_BYTES * row_count)
         self._entries = LruCache[tuple[object, ...], Any](SHRED_ENTRIES_MAX, bytes_max=bytes_max)
+        self._creating = thread_lock()
 
     def get(self, key: tuple[object, ...], kind: type[Shredded]) -> Shredded | None:
         """Return the entry for `key`, or None."""
         entry = self._entries.get(key)
         return entry if isinstance(entry, kind) else None
+
+    def get_or_create(self, key: tuple[object, ...], kind: type[Shredded]) -> Shredded:
+        """Return the entry for `key`, or cache an empty one. Threads that call at once get the same."""
+        with self._creating:
+            entry = self.get(key, kind)
+            if entry is None:
+                self.put(key, entry := kind())
+            return entry
 
     def put(self, key: tuple[object, ...], entry: Shreddable) -> None:
         """Cache an entry, unless it alone exceeds the size limit."""
@@ -79,6 +89,12 @@ class ShredSource(Protocol):
     def shreds(self) -> ShredCache:
         """This source's own cache."""
         ...
+
+
+def find_cache(source: Source) -> tuple[ShredCache | None, int]:
+    """Return the cache of a `ShredSource` or `GrowingSource`, and where the source's rows start in its entries."""
+    # `isinstance` with a protocol would cost more than a small scan.
+    return getattr(source, "shreds", None) or getattr(source, "texts", None), getattr(source, "first_row", 0)
 
 
 @runtime_checkable

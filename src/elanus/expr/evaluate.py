@@ -29,6 +29,7 @@ from elanus.expr.binding.bound_tree import (
     Filter,
     Leaf,
     MatchElements,
+    MatchText,
     Not,
     Or,
     Tree,
@@ -39,7 +40,9 @@ from elanus.expr.column_source import PlannedLookups, Scope, Source
 from elanus.expr.execution.index_lookup import INDEXED, Lookup, lookup_of, run_lookup, scan_leaf
 from elanus.expr.execution.predicates import Truth, count_unparsed_rows
 from elanus.expr.execution.struct_elements import ElementSource, satisfies_quantifier
+from elanus.expr.operators.text_match import count_unanalyzed_rows
 from elanus.model.columns import Mask, Rows
+from elanus.text.matching import TermMatch
 
 _CHEAP: Final = 2
 _CHEAP_SHARE: Final = 16
@@ -50,6 +53,9 @@ LISTED_COST: Final = 16
 """Cost of sorting or fetching one listed row, in numeric comparisons."""
 _SHREDDED_SHARE: Final = 0.2
 """The share of a JSON predicate's cost that remains once its path is cached: that of a string column."""
+_TERM_LOOKUP_COST: Final = 30_000
+_TERM_ROW_COST: Final = 4
+"""The cost of finding one term among analyzed texts, and of marking its rows, in numeric comparisons."""
 
 DecodeCost = Callable[[int, int], float]
 """Returns the cost of decoding a field (by id) for a number of rows, in numeric comparisons."""
@@ -103,7 +109,11 @@ def estimate_mask_cost(tree: Tree, scope: Scope, decode_cost: DecodeCost) -> flo
     lookup = lookup_of(tree, scope)
     if lookup is not None:
         return lookup.cost
-    read_count = count_unparsed_rows(tree.leaf if isinstance(tree, Not) else tree, scope)
+    leaf = tree.leaf if isinstance(tree, Not) else tree
+    is_analyzed = isinstance(leaf, MatchText) and not count_unanalyzed_rows(leaf, scope.source)
+    if is_analyzed and isinstance(leaf, MatchText) and isinstance(leaf.test, TermMatch):
+        return len(leaf.test.terms) * (_TERM_LOOKUP_COST + _TERM_ROW_COST * scope.count)
+    read_count = count_unparsed_rows(leaf, scope)
     scan_cost = cost(tree) * (read_count + _SHREDDED_SHARE * max(0, scope.count - read_count))
     return scan_cost + (_decoding(tree, read_count, decode_cost) if read_count else 0.0)
 

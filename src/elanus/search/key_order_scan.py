@@ -21,7 +21,7 @@ from elanus.expr.binding.bound_tree import cost
 from elanus.expr.column_source import PlannedLookups
 from elanus.model.columns import Rows
 from elanus.model.reads import ShardRead
-from elanus.search.masks import MaskContext, cached_mask, filter_row_us, matching_among
+from elanus.search.masks import MaskContext, cached_mask, estimate_analysis_us, filter_row_us, matching_among
 from elanus.search.merging.reduce import key_ranks
 from elanus.search.plan.drivers import Steps
 from elanus.segment import access_paths, key_lookup
@@ -113,6 +113,7 @@ def scan_in_key_order(
     field_ids = tuple(filter_.field_ids)
     while (budget := budget - count) >= 0:
         cost_us = count * (HIT_US + filter_row_us(reader, filter_)) + reader.decode_us(field_ids, 1)
+        cost_us += estimate_analysis_us(reader, filter_)
         rows, key_count, last = yield cost_us, partial(scan, start, count)
         matches.append(rows)
         missing -= key_count

@@ -16,9 +16,10 @@ from elanus.base.runtime.interfaces import Random
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.expr import Filter, Source, element_mask, evaluate
-from elanus.expr.binding.bound_tree import Tree, cost, operands
+from elanus.expr.binding.bound_tree import And, MatchText, Not, Or, Tree, cost, operands
 from elanus.expr.column_source import PlannedLookups, Scope
 from elanus.expr.evaluate import LISTED_SHARE, estimate_mask_cost
+from elanus.expr.operators.text_match import count_unanalyzed_rows
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows
 from elanus.model.ttl import unexpired_mask
@@ -158,9 +159,29 @@ class UncachedMask(NamedTuple):
         if filter_.root is None:
             return 0.0
         decode_cost = partial(estimate_decoding, self.reader, filter_.root)
-        return COMPARISON_US * estimate_mask_cost(
-            filter_.root, Scope(self.source, None, None, self.lookups), decode_cost
-        )
+        mask_cost = estimate_mask_cost(filter_.root, Scope(self.source, None, None, self.lookups), decode_cost)
+        return max(COMPARISON_US * mask_cost, estimate_analysis_us(self.reader, filter_))
+
+
+def estimate_analysis_us(reader: SegmentReader, filter_: Filter) -> float:
+    """Estimate the microseconds to analyze a growing segment's new texts for the filter's matches; 0 if none are new.
+
+    Any other result is too much for the event loop, since even one text may have to wait for another thread's analysis.
+    """
+    if filter_.root is None or not isinstance(reader, GrowingReader):
+        return 0.0
+    cost_us = 0.0
+    for leaf in _find_text_matches(filter_.root):
+        row_us = COMPARISON_US * cost(leaf) + _excess_us(reader, leaf.operand.field_id)
+        cost_us += row_us * count_unanalyzed_rows(leaf, reader)
+    return INLINE_US_MAX + cost_us if cost_us else 0.0
+
+
+def _find_text_matches(tree: Tree) -> list[MatchText]:
+    if isinstance(tree, And | Or):
+        return [leaf for child in tree.children for leaf in _find_text_matches(child)]
+    leaf = tree.leaf if isinstance(tree, Not) else tree
+    return [leaf] if isinstance(leaf, MatchText) else []
 
 
 def estimate_decoding(reader: SegmentReader, tree: Tree, field_id: int, row_count: int) -> float:

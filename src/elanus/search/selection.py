@@ -31,6 +31,7 @@ from elanus.search.masks import (
     GrowingTail,
     MaskContext,
     UncachedMask,
+    estimate_analysis_us,
     estimate_decoding,
     filter_row_us,
     find_visible,
@@ -129,7 +130,7 @@ class Selection(msgspec.Struct):
         if keys is not None:
             cost_us = SEGMENT_US + HIT_US * len(keys) + reader.decode_us((reader.primary_id,), len(keys))
             if isinstance(root, And):
-                cost_us += len(keys) * filter_row_us(reader, filter_)
+                cost_us += len(keys) * filter_row_us(reader, filter_) + estimate_analysis_us(reader, filter_)
                 cost_us += reader.decode_us(tuple(filter_.field_ids), len(keys))
             call: Callable[[], Rows] = partial(_look_up_keys, reader, filter_)
         elif prefix is not None and prefix.row_count > row_count:  # A later read has extended it.
@@ -158,6 +159,8 @@ class Selection(msgspec.Struct):
             if listing.tested and cost_us > text_scans.STEP_US and listing.row_estimate * LISTED_SHARE > row_count:
                 # A scan can take short steps.
                 return (yield from self._scan(reader, filter_, None, budget, lookups, predicate_count=len(predicates)))
+            if listing.tested:
+                cost_us += estimate_analysis_us(reader, filter_)
             call = listing.run
         rows: Rows = call() if budget.covers(cost_us) else (yield cost_us, call)
         return RowMask.of_rows(rows, row_count), cost_us

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeat_in_chunks, stable_order
-from elanus.base.sorted_search import search_sorted
+from elanus.base.sorted_search import bisect_strings, view_strings
 from elanus.model.columns import Mask, Rows
 from elanus.text.native import KERNEL, request_kernel
 from elanus.text.tokens import Tokens, dictionary_encode_terms
@@ -126,9 +126,9 @@ class Occurrences:
     def spans(self, requested: Sequence[str]) -> list[slice]:
         """Return each term's slice of `texts` and `positions`, which is empty if the term does not occur."""
         found = []
-        positions = search_sorted(self.terms, pa.array(requested, self.terms.type)).tolist() if requested else []
-        for term, position in zip(requested, positions, strict=True):
-            is_known = position < len(self.terms) and self.terms[position].as_py() == term
+        offsets, text = view_strings(self.terms)
+        for term in requested:
+            position, is_known = bisect_strings(offsets, text, term.encode(), 0, len(offsets) - 1)
             found.append(slice(int(self.starts[position]), int(self.starts[position + 1])) if is_known else slice(0, 0))
         return found
 

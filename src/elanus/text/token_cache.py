@@ -1,7 +1,7 @@
 """Caches the analyzed text of a column, so that filters do not analyze it again.
 
 The column is append-only. It is covered by chunks, each with the term occurrences of a range of rows. New rows form a
-new chunk, which absorbs the preceding chunks as long as they are no larger, so there are few chunks.
+new chunk, which absorbs the preceding chunks as long as they are less than twice as large, so there are few chunks.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from elanus.base.limits import MIB
+from elanus.base.runtime.thread_pools import thread_lock
 from elanus.model.columns import Column, Mask
 from elanus.text.analyzer import Analyzer
 from elanus.text.matching import TextTest, passing
@@ -42,11 +43,19 @@ class _Chunk(NamedTuple):
 class AnalyzedTextCache:
     """The cached chunks of one column.
 
-    They are replaced in a single assignment, so threads may share the cache; at worst rows are analyzed twice.
+    They are replaced in a single assignment, so a match of cached rows takes no lock. One thread at a time adds rows,
+    and the others wait for it instead of analyzing the same texts.
     """
 
     def __init__(self) -> None:
         self._chunks: tuple[_Chunk, ...] = ()
+        self._extending = thread_lock()
+
+    @property
+    def row_count(self) -> int:
+        """The number of cached rows, which are the column's first."""
+        chunks = self._chunks
+        return chunks[-1].stop if chunks else 0
 
     @property
     def nbytes(self) -> int:
@@ -55,22 +64,21 @@ class AnalyzedTextCache:
 
     def passing(self, test: TextTest, texts: Column, analyzer: Analyzer, first: int = 0) -> Mask:
         """Return the match mask for the rows from `first` on. `texts` is the whole column."""
-        chunks = self._covering(texts, analyzer)
+        if self.row_count < len(texts):
+            with self._extending:
+                self._extend(texts, analyzer)
+        chunks = self._chunks
         masks = [passing(test, chunk.occurrences) for chunk in chunks if chunk.stop > first]
         skipped = next((chunk.first for chunk in chunks if chunk.stop > first), first)
         return np.concatenate([np.zeros(0, np.bool_), *masks])[first - skipped : len(texts) - skipped]
 
-    def _covering(self, texts: Column, analyzer: Analyzer) -> tuple[_Chunk, ...]:
+    def _extend(self, texts: Column, analyzer: Analyzer) -> None:
         chunks = self._chunks
-        stop = chunks[-1].stop if chunks else 0
-        if stop >= len(texts):
-            return chunks
         step = chunk_rows(texts)
-        for first in range(stop, len(texts), step):
+        for first in range(self.row_count, len(texts), step):
             made = _Chunk(first, Occurrences.of(analyzer.tokens(texts.slice(first, first + step).values)))
-            while chunks and chunks[-1].row_count <= made.row_count <= CHUNK_ROWS_MAX // 2:
+            while chunks and chunks[-1].row_count // 2 < made.row_count <= CHUNK_ROWS_MAX // 4:
                 made = _Chunk(chunks[-1].first, Occurrences.merged([chunks[-1].occurrences, made.occurrences]))
                 chunks = chunks[:-1]
             chunks = (*chunks, made)
         self._chunks = chunks
-        return chunks

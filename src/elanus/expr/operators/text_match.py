@@ -7,14 +7,14 @@ from typing import Final, Protocol, runtime_checkable
 import numpy as np
 
 from elanus.expr.binding.bound_tree import MatchText
-from elanus.expr.column_source import Scope, ShredCache, ShredSource
+from elanus.expr.column_source import Scope, ShredCache, Source, find_cache
 from elanus.model.columns import Column, Mask
 from elanus.text.matching import passing as test_texts
 from elanus.text.positions import Occurrences
 from elanus.text.token_cache import AnalyzedTextCache
 
 FEW_SHARE: Final = 64
-"""If at most one row in this many is needed, those rows are analyzed directly, bypassing the cache."""
+"""If at most one row in this many is needed, and the cache lacks some rows, just those needed are analyzed."""
 
 
 @runtime_checkable
@@ -36,18 +36,30 @@ class GrowingSource(Protocol):
         ...
 
 
+def count_unanalyzed_rows(leaf: MatchText, source: Source) -> int:
+    """Return how many texts must be analyzed before the source's cache can answer this match."""
+    cache, first = find_cache(source)
+    cached = None if cache is None else cache.get(_key_of(leaf), AnalyzedTextCache)
+    cached_count = 0 if cached is None else cached.row_count
+    return max(0, first + source.row_count - cached_count)
+
+
 def matching_rows(leaf: MatchText, scope: Scope) -> Mask:
     """Return the rows of the scope whose text matches. The result is meaningless where the field is NULL."""
     source, rows, field_id = scope.source, scope.rows, leaf.operand.field_id
+    cache, first = find_cache(source)
+    is_cached = not count_unanalyzed_rows(leaf, source)
     is_few = rows is not None and len(rows) * FEW_SHARE <= source.row_count
-    if not is_few and isinstance(source, GrowingSource):
-        column, first, cache = source.whole_column(field_id), source.first_row, source.texts
-    elif not is_few and isinstance(source, ShredSource):
-        column, first, cache = source.column(field_id), 0, source.shreds
-    else:
+    if cache is None or (is_few and not is_cached):
         return test_texts(leaf.test, Occurrences.of(leaf.analyzer.tokens(scope.column(field_id).values)))
-    key = ("texts", field_id, leaf.analyzer.version)
-    cached = cache.get(key, AnalyzedTextCache) or AnalyzedTextCache()
+    column = getattr(source, "whole_column", source.column)(field_id)
+    cached = cache.get_or_create(_key_of(leaf), AnalyzedTextCache)
+    cached_count = cached.row_count
     found = cached.passing(leaf.test, column, leaf.analyzer, first)
-    cache.put(key, cached)
+    if cached_count < len(column):
+        cache.put(_key_of(leaf), cached)  # It has grown.
     return found if rows is None else np.asarray(found[rows])
+
+
+def _key_of(leaf: MatchText) -> tuple[object, ...]:
+    return "texts", leaf.operand.field_id, leaf.analyzer.version

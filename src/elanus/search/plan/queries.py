@@ -33,7 +33,7 @@ from elanus.search.field_order_scan import (
 from elanus.search.fulltext.bm25_stats import may_lack_terms, plan_term_count, sum_statistics
 from elanus.search.key_order_scan import probes_in_key_order, scan_in_key_order, scans_in_key_order
 from elanus.search.locations import ROW_BITS, VISIT_US, LocatedRows, take_fields
-from elanus.search.masks import filter_row_us, matching_among, without_nulls
+from elanus.search.masks import estimate_analysis_us, filter_row_us, matching_among, without_nulls
 from elanus.search.merging.aggregate import no_groups, partial_groups
 from elanus.search.merging.order_by import ordered_rows, preselect_rows
 from elanus.search.merging.query_results import merge_query_results
@@ -372,6 +372,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
                 field_ids = (self.readers[0].primary_id, TIMESTAMP_ID)
                 cost_us += len(self.readers) * (VISIT_US + cost_us + first.decode_us(field_ids, count))
                 cost_us += count * filter_row_us(first, self.filter)
+                cost_us += sum(estimate_analysis_us(reader, self.filter) for reader in self.readers)
             is_newest: Mask = yield cost_us, partial(self._are_newest, chosen, is_complete)
             rows = is_newest.nonzero()[0]
             if is_complete or len(rows) >= limit:

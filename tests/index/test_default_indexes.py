@@ -4,7 +4,9 @@ import random
 from typing import Any
 from unittest.mock import patch
 
+import msgspec
 import numpy as np
+import pyarrow as pa
 import pytest
 
 from elanus.expr import evaluate, parse_filter
@@ -13,6 +15,8 @@ from elanus.expr.operators.geometry import shape_of
 from elanus.index.registry import build_scalar, load_scalar
 from elanus.index.scalars import default_indexes, rtree
 from elanus.index.scalars.default_indexes import FIELDS_MAX, LABEL, PATHS_MAX, choose_paths, define_default_indexes
+from elanus.index.scalars.json_index import build_path_index
+from elanus.model.columns import Column
 from elanus.model.index import IndexDefinition
 from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -148,3 +152,29 @@ def test_places_and_integers_are_indexed_until_turned_off(seed: int, monkeypatch
             assert lookups.inc.call_count >= 2 * len(names)
 
     run(scenario)
+
+
+@pytest.mark.parametrize(
+    "odd", [b"null", b"[1]", b'"a"', b'{"a":1e999}', b'{"z":"\\ud800","a":{"b":2}}', b'{"a":1,"a":2}']
+)
+def test_paths_that_are_decoded_together_have_the_values_of_each_alone(
+    odd: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    documents = [*map(msgspec.json.encode, draw_documents(random.Random(1), 100)), odd, b'{"\\"":1}']
+    column = Column(pa.array(documents, pa.large_binary()))
+    paths = [("a",), ("a", "b"), ("a", 0), ("b", "a", "b"), ('"',), (0,), ()]
+    alone = [json_shredding.decoded_values(column, path) for path in paths]
+    monkeypatch.setattr(json_shredding, "DECODED_BYTES_MAX", 300)
+    for values, expected in zip(json_shredding.decode_paths(column, paths), alone, strict=True):
+        assert values == [None if value is msgspec.UNSET else value for value in expected] or values == expected
+
+
+def test_a_json_index_reads_its_text_once_and_in_short_calls() -> None:
+    documents = [msgspec.json.encode({f"key {key}": f"{row:036}" for key in range(20)}) for row in range(3000)]
+    column = Column(pa.array(documents, pa.large_binary()))
+    paths = choose_paths(column)
+    with patch.object(json_shredding, "_join_documents", side_effect=json_shredding._join_documents) as join:
+        build_path_index(LABEL, column, paths)
+    sizes = [call.args[0].nbytes for call in join.call_args_list]
+    assert len(paths) == 20 and sum(sizes) < 1.1 * column.nbytes
+    assert max(sizes) < 1.2 * json_shredding.DECODED_BYTES_MAX

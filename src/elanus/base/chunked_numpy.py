@@ -6,6 +6,7 @@ arithmetic release the GIL and need no chunking.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -64,3 +65,8 @@ def stable_order(labels: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
 def copy_to_heap(data: memoryview) -> memoryview:
     """Copy `data` to the heap, so that it no longer depends on a mapped file. Releases the GIL."""
     return np.frombuffer(data, np.uint8).copy().data
+
+
+def join_buffers(parts: Sequence[memoryview]) -> memoryview:
+    """Concatenate one or more contiguous buffers. Unlike `bytes.join`, it releases the GIL."""
+    return np.concatenate([np.frombuffer(part, np.uint8) for part in parts]).data.toreadonly()

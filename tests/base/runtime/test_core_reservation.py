@@ -12,6 +12,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -78,6 +79,33 @@ def calls() -> Iterator[list[LongCall]]:
     yield begun
     for call in begun:
         call.end()
+
+
+@pytest.mark.parametrize(
+    ("is_served", "is_long", "loop_load"), [(True, True, 1), (True, True, 0.1), (True, False, 1), (False, True, 1)]
+)
+def test_only_long_work_beside_reads_pauses_and_longer_if_the_loop_is_busy(
+    is_served: bool, is_long: bool, loop_load: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses_s: list[float] = []
+    clock = SimpleNamespace(now_s=0.0, cpu_s=0.0, sleep=pauses_s.append)
+    clock.monotonic, clock.thread_time = lambda: clock.now_s, lambda: clock.cpu_s
+    monkeypatch.setattr(cores, "time", clock)
+    work = LongWork()
+    work.update(0)
+    clock.now_s, clock.cpu_s = 1, loop_load
+    work.update(int(is_served))
+
+    def compute() -> None:
+        clock.cpu_s = 0
+        for step_s in (0.0015, 0.0015, 0.004, 5):
+            clock.cpu_s += step_s
+            work.pause()
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(*((work.run, compute) if is_long else (compute,))).result()
+    expected_s = [cores.PAUSE_RATIO_MAX * loop_load * counted_s for counted_s in (0.003, 0.004, cores.UNPAUSED_S_MAX)]
+    assert pauses_s == pytest.approx(expected_s if is_served and is_long else [])
 
 
 @on_linux

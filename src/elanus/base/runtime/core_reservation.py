@@ -11,6 +11,9 @@ latency:
   later). That includes background threads: a thread that waits for a core while holding the GIL blocks all others.
 - While requests are being served, long work leaves some cores free. It is pinned to the others, or uses fewer threads
   where threads cannot be pinned.
+
+Long work that needs the GIL also pauses (`LongWork.pause`). A request releases the GIL many times, and a thread that
+always wants it takes it each time, which leaves the requests a tenth of their rate.
 """
 
 from __future__ import annotations
@@ -34,6 +37,11 @@ IDLE_AFTER_S: Final = 1.0
 """Seconds after the last response until the server counts as idle."""
 SHORT_TIME_SLICE_S: Final = 0.0003
 """Time slice of serving threads. The default is 0.7 to 2.8 ms, depending on the number of cores."""
+UNPAUSED_S_MIN: Final = 0.002
+UNPAUSED_S_MAX: Final = 0.02
+"""The CPU time of long work after which it pauses, and the most that counts: any more has run without the GIL."""
+PAUSE_RATIO_MAX: Final = 4
+"""A pause over the CPU time before it, if the event loop is never idle. A less busy one gets shorter pauses."""
 LONG_WORK_THREAD_NAME: Final = "elanus builds"
 """The name of long-work threads, as shown by `top -H`. Child threads inherit it, so library threads are marked too."""
 LOW_PRIORITY_THREAD_NAME: Final = "elanus upkeep"
@@ -86,6 +94,10 @@ class LongWork:
         """The cores that long work is restricted to, or None while the server is idle."""
         self._pinned_cores: set[int] | None = None
         """The value of `_cores` to which all threads of long work were last pinned."""
+        self._loop_load = 0.0
+        """The share of the time between the last two updates in which the serving thread computed."""
+        self._updated_s = -math.inf
+        self._updated_cpu_s = 0.0
         self._pinning = threading.Lock()
         self._thread_state = threading.local()
 
@@ -119,6 +131,18 @@ class LongWork:
         finally:
             self._threads.discard(thread)
 
+    def pause(self) -> None:
+        """Leave the GIL to reads for a time that grows with the event loop's load and with this thread's CPU time.
+
+        Call it between the short steps of work that holds the GIL. Only long work pauses, and only beside reads.
+        """
+        if not self.is_served or threading.get_native_id() not in self._threads:
+            return
+        computed_s = time.thread_time() - getattr(self._thread_state, "paused_cpu_s", 0.0)
+        if computed_s >= UNPAUSED_S_MIN:
+            time.sleep(PAUSE_RATIO_MAX * self._loop_load * min(computed_s, UNPAUSED_S_MAX))
+            self._thread_state.paused_cpu_s = time.thread_time()
+
     def share(self, threads: int) -> int:
         """Return how many of `threads` threads a short computation may use right now."""
         return threads if self._cores is None else max(1, threads - self.spared_cores)
@@ -134,8 +158,12 @@ class LongWork:
 
         The serving thread calls this a few times a second.
         """
+        now_s, cpu_s = time.monotonic(), time.thread_time()
+        if now_s > self._updated_s:
+            self._loop_load = min(1.0, max(0.0, (cpu_s - self._updated_cpu_s) / (now_s - self._updated_s)))
+            self._updated_s, self._updated_cpu_s = now_s, cpu_s
         if responded != self._responded:
-            self._responded, self._responded_s.value = responded, time.monotonic()
+            self._responded, self._responded_s.value = responded, now_s
         spares_cores = self.spared_cores > 0 and self.is_served
         if spares_cores != (self._cores is not None):
             self._cores = _choose_cores(available_cores() - self.spared_cores) if spares_cores else None

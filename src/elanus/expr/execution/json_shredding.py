@@ -13,10 +13,11 @@ a document too deep for the stack has no value at any path.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import chain, compress
+from operator import attrgetter
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -28,7 +29,8 @@ import pyarrow.compute as pc
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import CorruptedError
 from elanus.base.jit import is_compiled
-from elanus.expr.column_source import Scope, ShredCache, Source
+from elanus.base.runtime.core_reservation import LONG_WORK
+from elanus.expr.column_source import Scope, Source, find_cache
 from elanus.expr.compiled import scan
 from elanus.expr.operators.arrays import take_values
 from elanus.expr.parsing.parse_tree import PathStep
@@ -36,7 +38,9 @@ from elanus.model.columns import Column, FewStrings, Mask, Rows
 
 BLOCK_ROWS: Final = 1 << 16
 BLOCK_BYTES: Final = 1 << 20
-"""Decoding this much holds the GIL for a few milliseconds."""
+"""The documents whose values exist as Python objects at once."""
+DECODED_BYTES_MAX: Final = 1 << 17
+"""Decoding this much in one call holds the GIL for about half a millisecond."""
 PATH_TYPES_MAX: Final = 256
 TYPED_STEPS_MAX: Final = 32
 """Longer paths use the per-document decoder, because msgspec builds nested decoders recursively."""
@@ -57,6 +61,7 @@ _CODES: Final[dict[type, int]] = {
     list: LIST,
     dict: OBJECT,
 }
+_SCALAR_TYPES: Final = frozenset({bool, int, float, str})
 DIGITS_MAX: Final = 4300
 """The length of the longest integer, with its sign, that Python parses."""
 _INT64_LIMIT: Final = 1 << 63
@@ -200,7 +205,7 @@ def _shred_source(
     Return None if the caller should parse just the scope's rows. Extending an entry copies it, so that is left to a
     scan which reads a good share of it.
     """
-    cache, start = _cache_of(scope.source)
+    cache, start = find_cache(scope.source)
     if cache is None:
         return None
     stop = start + scope.source.row_count
@@ -216,19 +221,13 @@ def _shred_source(
 
 def count_uncached_rows(source: Source, field_id: int, path: Path, *, lists: bool) -> int:
     """Return how many of the source's documents `scalars`, or `lists`, would have to parse."""
-    cache, start = _cache_of(source)
+    cache, start = find_cache(source)
     if cache is None:
         return source.row_count
     shred = cache.get((field_id, path, "lists"), ListShred) if lists else cache.get((field_id, path, "scalars"), Shred)
     stop = start + source.row_count
     missing_count = max(0, stop - (0 if shred is None else len(shred)))
     return source.row_count if missing_count and source.row_count * NARROW_FACTOR < stop else missing_count
-
-
-def _cache_of(source: Source) -> tuple[ShredCache | None, int]:
-    """Return the cache of a `ShredSource` or `GrowingSource`, and where the source's rows start in its entries."""
-    # `isinstance` with a protocol would cost more than a small scan.
-    return getattr(source, "shreds", None) or getattr(source, "texts", None), getattr(source, "first_row", 0)
 
 
 def shred_column(column: Column, path: Path) -> Shred:
@@ -320,10 +319,10 @@ def _concatenate_lists(parts: Sequence[ListShred]) -> ListShred:
     )
 
 
-def split_into_blocks(column: Column) -> list[Column]:
-    """Return at least one consecutive part of a JSON column, each small enough to be decoded with the GIL held."""
+def split_into_blocks(column: Column, bytes_max: int = 0) -> list[Column]:
+    """Return at least one consecutive part of a JSON column, each of about `bytes_max`, or `BLOCK_BYTES`, at most."""
     size_bytes = max(1, column.values.nbytes)
-    step = max(1, min(BLOCK_ROWS, len(column) * BLOCK_BYTES // size_bytes))
+    step = max(1, min(BLOCK_ROWS, len(column) * (bytes_max or BLOCK_BYTES) // size_bytes))
     return [column.slice(start, min(start + step, len(column))) for start in range(0, max(len(column), 1), step)]
 
 
@@ -347,16 +346,54 @@ def decoded_values(column: Column, path: Path) -> list[Any]:
     if len(path) > TYPED_STEPS_MAX or not all(map(_is_plain, path)):
         return _walk_all(documents, path)
     decoder, structs = _decoder(path)
-    try:
-        values = decoder.decode(b"[" + _join_documents(documents) + b"]")
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+    values = _decode_all(decoder, documents)
+    if values is None:
         return _walk_all(documents, path)
     for step, struct in zip(path, structs, strict=True):
         if isinstance(step, str):
             values = [value.leaf if type(value) is struct else None for value in values]
         else:
-            values = [value[step] if type(value) is list and len(value) > step else None for value in values]
-    return list(values)
+            values = _take_step(values, step)
+    return values
+
+
+def decode_paths(column: Column, paths: Sequence[Path]) -> Iterator[list[Any]]:
+    """Yield what `decoded_values` returns for each path. Paths that begin with a key share one pass over the text."""
+    keys = tuple({path[0]: None for path in paths if path and isinstance(path[0], str) and _is_plain(path[0])})
+    decoder, struct = _members_decoder(keys)
+    objects = _decode_all(decoder, _fill_nulls(column)) if keys and len(column) else None
+    if objects is not None:
+        empty = struct()
+        objects = [one if type(one) is struct else empty for one in objects]
+    for path in paths:
+        if objects is None or not path or path[0] not in keys:
+            yield decoded_values(column, path)
+            continue
+        values = list(map(attrgetter(struct.__struct_fields__[keys.index(path[0])]), objects))
+        for step in path[1:]:
+            values = _take_step(values, step)
+        yield values
+
+
+def _take_step(values: list[Any], step: PathStep) -> list[Any]:
+    """Return the member or the element of each decoded value, or None where it has none."""
+    if isinstance(step, str):
+        return [value.get(step) if type(value) is dict else None for value in values]
+    return [value[step] if type(value) is list and len(value) > step else None for value in values]
+
+
+def _decode_all(decoder: msgspec.json.Decoder[Any], documents: list[bytes] | pa.Array) -> list[Any] | None:
+    """Decode one or more documents, in calls of about `DECODED_BYTES_MAX`. Return None if msgspec rejects one."""
+    size_bytes = sum(map(len, documents)) if isinstance(documents, list) else documents.nbytes
+    step = max(1, len(documents) * DECODED_BYTES_MAX // size_bytes)
+    values: list[Any] = []
+    for start in range(0, len(documents), step):
+        LONG_WORK.pause()
+        try:
+            values += decoder.decode(b"[" + _join_documents(documents[start : start + step]) + b"]")
+        except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+            return None
+    return values
 
 
 def _fill_nulls(column: Column) -> list[bytes] | pa.Array:
@@ -408,6 +445,15 @@ def _decoder(path: Path) -> tuple[msgspec.json.Decoder[Any], tuple[Any, ...]]:
     return msgspec.json.Decoder(list[kind]), tuple(reversed(structs))
 
 
+@lru_cache(maxsize=PATH_TYPES_MAX)
+def _members_decoder(keys: tuple[str, ...]) -> tuple[msgspec.json.Decoder[Any], Any]:
+    """Return a decoder for an array of documents that builds only these members, and the struct that has them."""
+    fields = [(f"member_{number}", Any, msgspec.field(name=key, default=None)) for number, key in enumerate(keys)]
+    struct: Any = msgspec.defstruct("Members", fields, gc=False)
+    kind: Any = struct | list[msgspec.Raw] | None | bool | int | float | str
+    return msgspec.json.Decoder(list[kind]), struct
+
+
 def _walk(document: bytes, path: Path) -> Any:
     """Return the value at `path` of one document without the typed decoder; None if it overflows the stack."""
     try:
@@ -449,6 +495,7 @@ def _printable(value: Any) -> Any:
 
 def classify_values(values: list[Any]) -> Shred:
     """Convert decoded values to a `Shred`."""
+    LONG_WORK.pause()
     count = len(values)
     kinds = _kinds(values)
     integers, numbers = np.zeros(count, np.int64), np.zeros(count, np.float64)
@@ -517,6 +564,8 @@ def _no_texts(count: int) -> pa.Array:
 
 def _is_solid(value: Any) -> bool:
     """Return whether a value contains anything other than nulls and empty containers."""
+    if type(value) is list and value and type(value[-1]) in _SCALAR_TYPES:
+        return True
     pending = [value]
     while pending:
         value = pending.pop()

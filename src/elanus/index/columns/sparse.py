@@ -162,7 +162,9 @@ class SparseVectors:
     def lengths(self) -> Floats:
         """The sum of each row's weights."""
         entries = self._entries
-        sums = np.concatenate((np.zeros(1), np.cumsum(entries.weights, dtype=np.float64)))
+        sums = np.zeros(len(entries.weights) + 1)
+        sums[1:] = entries.weights  # `cumsum` would hold the GIL while it converts them.
+        np.cumsum(sums, out=sums)
         return np.diff(sums[entries.offsets]).astype(np.float32)
 
 

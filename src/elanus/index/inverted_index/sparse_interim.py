@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 
+from elanus.base.chunked_numpy import join_buffers
 from elanus.base.errors import check
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors, scored_cost_us
@@ -61,7 +62,7 @@ def invert_column(vectors: SparseVectors, metric: Metric, params: Mapping[str, o
     BM25 gets compressed postings.
     """
     if metric is Metric.BM25:
-        return TextPostings(memoryview(b"".join(encode_term_vectors(SparseInverted.name, vectors))))
+        return TextPostings(join_buffers(encode_term_vectors(SparseInverted.name, vectors)))
     return build_postings(vectors, metric, params)
 
 

@@ -123,6 +123,7 @@ def encode_term_vectors(index_type: str, vectors: SparseVectors) -> Sequence[mem
     keys |= np.arange(len(keys), dtype=np.uint32)
     keys.sort()
     order, dimensions = keys.view("<u4").reshape(-1, 2).T
+    order = order.astype(np.intp)  # Indexing would hold the GIL while it converts them.
     firsts = np.flatnonzero(_mark_changes(dimensions))
     lists = _Lists(dimensions[firsts], np.append(firsts, len(keys)), rows[order], counts[order].astype(np.uint32))
     del keys, order, dimensions, rows

@@ -133,7 +133,11 @@ def best_rows(queries: Rows, costs: npt.NDArray[np.floating[Any]], ranks: Rows, 
     The three arrays have a value for each hit. `ranks` are integers that sort like the keys.
     """
     order = drop_repeated_keys(np.lexsort((ranks, costs, queries)), queries, ranks)
-    return order[position_in_run(queries[order]) < limit]
+    if len(order) <= limit:
+        return order
+    queries = queries[order]
+    is_beyond = queries[limit:] == queries[: len(order) - limit]  # Its query has `limit` hits before it.
+    return np.concatenate((order[:limit], order[limit:][~is_beyond]))
 
 
 def drop_repeated_keys(order: Rows, queries: Rows, ranks: Rows) -> Rows:
@@ -142,6 +146,8 @@ def drop_repeated_keys(order: Rows, queries: Rows, ranks: Rows) -> Rows:
     `queries` and `ranks` have a value for each hit. `ranks` are integers that stand for the primary keys.
     """
     if len(order) < 2:
+        return order
+    if len(ranks) <= SMALL_HIT_COUNT and len(set(zip(queries.tolist(), ranks.tolist(), strict=True))) == len(ranks):
         return order
     queries = queries[order]
     ranks = ranks[order]

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import msgspec
 
+from elanus.index.contract import BestRows
 from elanus.index.rescoring import EstimatedRows
-from elanus.search.candidates import Candidates, Source
+from elanus.search.candidates import Candidates, Source, locate_nearest
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.sources import SourceSearcher
 
@@ -18,20 +19,32 @@ class HeldCandidates(msgspec.Struct):
 
     `exact` has the candidates with exact scores. `estimates` has those whose scores come from quantized vectors, and
     must still be recomputed. `count` is the total number of candidates, which the caller keeps up to date.
+
+    `nearest` has results that `locate` has yet to move to `exact`. A walk pushes NumPy's code out of the processor's
+    cache, so converting each result after its own walk costs several times as much as converting all in a row.
     """
 
+    nearest: dict[int, tuple[Source, BestRows]] = {}
     exact: dict[int, Candidates] = {}
     estimates: dict[int, tuple[Source, EstimatedRows]] = {}
     count: int = 0
 
     def __bool__(self) -> bool:
-        return bool(self.exact or self.estimates)
+        return bool(self.nearest or self.exact or self.estimates)
+
+    def locate(self, searcher: SourceSearcher) -> None:
+        """Convert the results in `nearest` to candidates."""
+        while self.nearest:
+            position, (source, nearest) = self.nearest.popitem()
+            may_repeat_keys = searcher.readers[position].may_repeat_keys
+            self.exact[position] = locate_nearest(source, nearest, may_repeat_keys, searcher.vector.k)
 
     def take(self, searcher: SourceSearcher) -> Steps[list[Candidates]]:
         """Remove and return all candidates: one item per segment with exact scores, then one for all other segments.
 
         That last item is the result of rescoring the candidates with estimated scores together.
         """
+        self.locate(searcher)
         candidates = list(map(self.exact.__getitem__, sorted(self.exact)))
         estimates = list(map(self.estimates.__getitem__, sorted(self.estimates)))
         self.clear()
@@ -42,6 +55,7 @@ class HeldCandidates(msgspec.Struct):
 
     def clear(self) -> None:
         """Drop all candidates, whose references to their segments would keep files mapped."""
+        self.nearest = {}
         self.exact = {}
         self.estimates = {}
         self.count = 0

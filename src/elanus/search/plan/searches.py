@@ -31,7 +31,7 @@ from elanus.model.read_shape import check_plan
 from elanus.model.reads import Grouping, Hits, QueryResult, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
-from elanus.search.candidates import Candidates, Source, locate_nearest
+from elanus.search.candidates import Candidates, Source
 from elanus.search.cutoffs import Cutoffs
 from elanus.search.fulltext.bm25_stats import apply_idf
 from elanus.search.grouping.keys import row_groups_us, rows_among
@@ -98,7 +98,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if vector.grouping is not None:
             self._groups = GroupedSources()
         if len(self.readers) > 1:
-            self._cutoffs = Cutoffs(vector.k, request.metric.larger_is_better)
+            if not vector.is_merged:  # Hardly a segment is too far from all of several callers' queries.
+                self._cutoffs = Cutoffs(vector.k, request.metric.larger_is_better)
             if may_share(request):
                 self._shares = Shares(request, self.masking.thresholds.candidates_max)
 
@@ -200,7 +201,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         may_repeat_keys = self.readers[source.position].may_repeat_keys
         if self._cutoffs is not None and not self._cutoffs.admit(nearest, may_repeat_keys):
             return False
-        self._held.exact[source.position] = locate_nearest(source, nearest, may_repeat_keys, self.vector.k)
+        self._held.nearest[source.position] = source, nearest
         return True
 
     def _hold_for_groups(
@@ -300,6 +301,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def merge(self) -> Steps[None]:
         vector = self.vector
         held = self._held
+        held.locate(self._searcher)
         timestamp = self.visibility.timestamp
         if self._groups is not None and self._groups.sources:
             with stage("reduce", parts=len(self._groups.sources)):

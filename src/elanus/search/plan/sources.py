@@ -20,7 +20,7 @@ from elanus.base.runtime.offload import HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.index.contract import BestRows
 from elanus.index.effort import apply_effort, plan_with_effort
-from elanus.index.planner import VectorSearch
+from elanus.index.planner import VectorSearch, VectorSearchPlan
 from elanus.index.range_plans import RANGE_FACTORS, SHALLOW_DEPTHS
 from elanus.index.rescoring import READ_ROW_US, EstimatedRows
 from elanus.index.splitting import split_search
@@ -49,6 +49,8 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
     threads: int
     count_idle_threads: Callable[[], int] | None
     _floor: ScoreFloor | None = None
+    _first_queries: dict[int, VectorSearch] = {}
+    """For merged searches, by k: the request for the first query alone, by which each segment's search is planned."""
 
     def search(self, sources: Sequence[Source], queries: np.ndarray, depth: int) -> Steps[Candidates]:
         """Return each query's `depth` nearest rows among `sources`, each of which is the passing rows of one segment.
@@ -115,9 +117,8 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
             if span is not None:
                 note_vector_search(span, self.readers[source.position], self.vector, source.scorer.vector_index)
             if self.vector.is_merged:  # A scan is cheaper for many queries, and would find other rows than an index.
-                single = request.for_queries(queries[:1], request.k)
-                plan = plan_with_effort(planner, single, source.mask)
-                plan = plan._replace(cost_us=plan.cost_us * len(queries))
+                single_us, run = plan_with_effort(planner, self._find_first_query(request), source.mask)
+                plan = VectorSearchPlan(single_us * len(queries), run)
             else:
                 plan = plan_with_effort(planner, request, source.mask)
             cost_us = SEGMENT_US + plan.cost_us + HIT_US * request.k * len(queries)
@@ -131,6 +132,12 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
             parts = yield cost_us, split.calls
             joined: BestRows = yield HIT_US * sum(part.rows.size for part in parts), partial(split.join, parts)
             return joined
+
+    def _find_first_query(self, request: VectorSearch) -> VectorSearch:
+        first = self._first_queries.get(request.k)
+        if first is None:
+            first = self._first_queries[request.k] = request.for_queries(request.queries[:1], request.k)
+        return first
 
     # --- estimates --------------------------------------------------------------------------------------------------
     def estimate(self, source: Source, request: VectorSearch) -> Steps[EstimatedRows]:

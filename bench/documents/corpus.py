@@ -50,7 +50,7 @@ def _draw_uuids(rng: Generator, count: int) -> list[str]:
 class Corpus:
     """`row_count` chunks, and the queries for them. `tenants` and `groups` are by document."""
 
-    def __init__(self, source: Path, row_count: int) -> None:
+    def __init__(self, source: Path, row_count: int, spare_count: int = 0) -> None:
         table, rng = pq.read_table(source, columns=["package", "description", "embedding"]), default_rng(1)
         flat = table["embedding"].combine_chunks().flatten().to_numpy()
         self._embeddings = flat.astype(np.float32).reshape(len(table), -1)
@@ -61,7 +61,7 @@ class Corpus:
         self._topic_bounds = np.searchsorted(self._topics[self._by_topic], np.arange(TOPICS + 1))
 
         self.row_count, self.document_count = row_count, row_count // DOCUMENT_CHUNKS
-        total = (row_count + SPARE_ROWS) // DOCUMENT_CHUNKS
+        total = (row_count + (spare_count or SPARE_ROWS)) // DOCUMENT_CHUNKS
         self.keys, self.document_ids = _draw_uuids(rng, total * DOCUMENT_CHUNKS), _draw_uuids(rng, total)
         self.tenants: list[str] = np.array(_draw_uuids(rng, TENANTS))[draw_zipf(rng, TENANTS, total)].tolist()
         self.groups = [

@@ -16,6 +16,7 @@ from typing import Any, Final
 import numpy as np
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 from pymilvus.client.embedding_list import EmbeddingList
+from pymilvus.client.prepare import Prepare
 from tests.support.launcher import ELANUS, serve_words
 
 from bench.documents.calls import Call, Condition
@@ -31,13 +32,19 @@ _IDLE_CPU_MS: Final = 150
 
 
 @contextmanager
-def serve(directory: Path, memory: str = "4G", program: Sequence[str] = ELANUS) -> Iterator[Elanus]:
-    """Run one process on a store. The slow-query log is off, since a slow call would have the next ones profiled."""
+def serve(
+    directory: Path, memory: str = "4G", program: Sequence[str] = ELANUS, source: Path | None = None
+) -> Iterator[Elanus]:
+    """Run one process on a store. The slow-query log is off, since a slow call would have the next ones profiled.
+
+    `source` is the directory `src` of another version.
+    """
     (port,) = free_ports(1)
     flags = ("--port", str(port), "--memory", memory, "--set", "monitoring.slow_query_s=-1")
     command = [*program, *serve_words(directory, *flags)]
     log = directory.with_suffix(".log")
-    with Server(command, log, {}, directory.parent) as process:
+    variables = {} if source is None else {"PYTHONPATH": str(source)}
+    with Server(command, log, variables, directory.parent) as process:
         try:
             first_answer(Milvus(port), 120)
         except TimeoutError as error:
@@ -47,6 +54,15 @@ def serve(directory: Path, memory: str = "4G", program: Sequence[str] = ELANUS) 
             server = Elanus(process, port, client)
             server.wait_until_idle()
             yield server
+
+
+def wait_until_idle(process: Server) -> None:
+    """Wait until a server has next to no work for two seconds."""
+    while True:
+        before_s = process.cpu_s()
+        time.sleep(2)
+        if round(1000 * (process.cpu_s() - before_s)) < _IDLE_CPU_MS:
+            return
 
 
 @contextmanager
@@ -127,6 +143,15 @@ def _format_condition(condition: Condition) -> str:
     return f"{name} {operator} {json.dumps(value)}"
 
 
+def build_search(call: Call, *, is_text: bool = False, limit: int = 10) -> Any:
+    """Return the request that pymilvus would send for a dense or a BM25 search."""
+    field, query = ("sparse", call.text) if is_text else ("vector", call.vector)
+    condition = " and ".join(map(_format_condition, call.where))
+    return Prepare.search_requests_with_expr(
+        CHUNKS, field, {}, limit, data=[query], expr=condition, output_fields=call.fields, use_default_consistency=True
+    )
+
+
 class Elanus:
     """A running server. No collection gets a scalar index."""
 
@@ -140,11 +165,7 @@ class Elanus:
 
     def wait_until_idle(self) -> None:
         """Wait for loads, merges and index builds, and for the subprocesses that compile kernels."""
-        while True:
-            before_s = self.process.cpu_s()
-            time.sleep(2)
-            if round(1000 * (self.process.cpu_s() - before_s)) < _IDLE_CPU_MS:
-                return
+        wait_until_idle(self.process)
 
     def fill_chunks(self, corpus: Corpus, partition_count: int = 0, rows_per_s: float = math.inf) -> None:
         """Store the chunks, and wait for the background work."""

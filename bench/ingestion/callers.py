@@ -1,12 +1,14 @@
-"""Callers in a process of their own, which cost a few microseconds for each search."""
+"""Callers in a process of their own, which cost a few microseconds for each search, and writers on threads."""
 
 from __future__ import annotations
 
 import math
 import multiprocessing
 import selectors
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any, Final, Protocol
 
@@ -16,6 +18,9 @@ from bench.support.environment import import_from
 from bench.support.load_client import ConnectionPool
 from bench.support.server_process import die_with_parent
 
+CALLERS: Final = 16
+WRITERS: Final = 8
+"""Writes in flight, so that slow answers do not lower their rate."""
 ANSWERS_MAX: Final = 4_000_000
 LATE_S_MAX: Final = 0.1
 """At a fixed rate, a search that finds no free caller within this time is not sent."""
@@ -151,3 +156,35 @@ def _call(connect: Callable[[int], Searches], caller_count: int, state: Any, lat
             answered += is_ok
             state[_ANSWERED] = answered
             state[_FAILED] += not is_ok
+
+
+@contextmanager
+def pace_writes(writes: Iterator[Callable[[], None]], writes_per_s: float) -> Iterator[list[Future[float]]]:
+    """Make the writes at this rate during the block, as far as the server keeps up. Each future has the seconds."""
+    sent: list[Future[float]] = []
+    is_stopped, free_writers = threading.Event(), threading.Semaphore(WRITERS)
+
+    def make(write: Callable[[], None]) -> float:
+        start_s = time.monotonic()
+        try:
+            write()
+        finally:
+            free_writers.release()
+        return time.monotonic() - start_s
+
+    def send() -> None:
+        due_s = time.monotonic()
+        while not is_stopped.wait(max(0.0, due_s - time.monotonic())):
+            free_writers.acquire()
+            sent.append(pool.submit(make, next(writes)))
+            due_s += 1 / writes_per_s
+
+    with ThreadPoolExecutor(1 + WRITERS) as pool:
+        sender = pool.submit(send)
+        try:
+            yield sent
+        finally:
+            is_stopped.set()
+            sender.result()
+    for write in sent:
+        write.result()

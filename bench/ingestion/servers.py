@@ -21,6 +21,7 @@ from pymilvus import DataType, MilvusClient
 from pymilvus.client.prepare import Prepare
 from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc
 
+from bench.documents.server import wait_until_idle
 from bench.ingestion.callers import GrpcSearches, PostgresSearches, Searches
 from bench.ingestion.rows import Rows
 from bench.support.environment import import_from
@@ -54,26 +55,30 @@ class MilvusServer:
     def __init__(self, process: Server, port: int, layout: Layout, index_type: str, params: dict[str, int]) -> None:
         self.process = process
         self.width = 0
-        self._port = port
+        self.port = port
         self._layout = layout
         self._index = index_type, params
-        self._client = MilvusClient(f"http://127.0.0.1:{port}")
-        self._channel = grpc.insecure_channel(f"127.0.0.1:{port}")
-        self._stub = milvus_pb2_grpc.MilvusServiceStub(self._channel)
+        self.client = MilvusClient(f"http://127.0.0.1:{port}")
+        self.channel = grpc.insecure_channel(f"127.0.0.1:{port}")
+        self._stub = milvus_pb2_grpc.MilvusServiceStub(self.channel)
+
+    @property
+    def is_elanus(self) -> bool:
+        return self._index[0] == "AUTOINDEX"
 
     def create(self, dimension: int, name: str = NAME) -> None:
         """Create a collection without an index."""
-        schema = self._client.create_schema().add_field("id", DataType.INT64, is_primary=True)
+        schema = self.client.create_schema().add_field("id", DataType.INT64, is_primary=True)
         if self._layout.has_partition_key:
             schema.add_field("tenant", DataType.INT64, is_partition_key=True)
         schema.add_field("vector", DataType.FLOAT_VECTOR, dim=dimension)
-        self._client.create_collection(name, schema=schema, consistency_level="Bounded")
+        self.client.create_collection(name, schema=schema, consistency_level="Bounded")
 
     def create_index(self, index_type: str, params: dict[str, int], name: str = NAME) -> None:
         """Create an index, and wait for it."""
-        indexes = self._client.prepare_index_params()
+        indexes = self.client.prepare_index_params()
         indexes.add_index("vector", index_type, "vector", metric_type="COSINE", params=params)
-        self._client.create_index(name, indexes)
+        self.client.create_index(name, indexes)
 
     def fill(self, rows: Rows, row_count: int) -> None:
         """Create and load the collection, insert rows, and wait until they are indexed."""
@@ -84,19 +89,19 @@ class MilvusServer:
         while self.count_unindexed():
             time.sleep(POLL_S)
 
-    def load(self) -> None:
-        self._client.load_collection(NAME, replica_number=2 if self._layout.is_cluster else 1)
+    def load(self, name: str = NAME) -> None:
+        self.client.load_collection(name, replica_number=2 if self._layout.is_cluster else 1)
 
     def insert(self, rows: Rows, row_count: int, name: str = NAME) -> None:
         """Insert new rows, and flush them."""
         for start in range(0, row_count, BATCH_ROWS):
             keys, vectors = rows.draw(min(BATCH_ROWS, row_count - start))
-            _check(self._stub.Insert(self._encode(milvus_pb2.InsertRequest(collection_name=name), keys, vectors)))
-        self._client.flush(name)
+            check_write(self._stub.Insert(self._encode(milvus_pb2.InsertRequest(collection_name=name), keys, vectors)))
+        self.client.flush(name)
 
     def upsert(self, keys: Ints, vectors: Floats) -> None:
         """Write rows in one call. Threads may call it at once."""
-        _check(self._stub.Upsert(self._encode(milvus_pb2.UpsertRequest(collection_name=NAME), keys, vectors)))
+        check_write(self._stub.Upsert(self._encode(milvus_pb2.UpsertRequest(collection_name=NAME), keys, vectors)))
 
     def _encode(self, request: Any, keys: Ints, vectors: Floats) -> Any:
         """Add the columns to a request, at a small fraction of pymilvus's cost."""
@@ -110,14 +115,21 @@ class MilvusServer:
         return request
 
     def count_unindexed(self) -> int:
-        return int(self._client.describe_index(NAME, "vector")["pending_index_rows"])
+        return int(self.client.describe_index(NAME, "vector")["pending_index_rows"])
+
+    def count_segments(self) -> int:
+        """Count the sealed segments."""
+        return len(self.client.list_persistent_segments(NAME))
+
+    def wait_until_idle(self) -> None:
+        wait_until_idle(self.process)
 
     def _search_params(self) -> dict[str, Any]:
         return {"metric_type": "COSINE", "params": {"ef": self.width} if self.width else {}}
 
     def search(self, queries: Floats) -> list[list[int]]:
         """Return each query's nearest keys among all acknowledged rows. Only the first call must wait for those."""
-        search = partial(self._client.search, NAME, anns_field="vector", limit=K, search_params=self._search_params())
+        search = partial(self.client.search, NAME, anns_field="vector", limit=K, search_params=self._search_params())
         levels = chain(["Strong"], repeat("Bounded"))
         return [list(search(data=[query], consistency_level=next(levels))[0].ids) for query in queries]
 
@@ -125,14 +137,14 @@ class MilvusServer:
         """Return a picklable function that connects callers."""
         encode = partial(Prepare.search_requests_with_expr, NAME, "vector", self._search_params(), K)
         messages = [encode(data=[query], use_default_consistency=True).SerializeToString() for query in queries]
-        return partial(GrpcSearches, self._port, messages)
+        return partial(GrpcSearches, self.port, messages)
 
     def close(self) -> None:
-        self._channel.close()
-        self._client.close()
+        self.channel.close()
+        self.client.close()
 
 
-def _check(response: Any) -> None:
+def check_write(response: Any) -> None:
     if response.status.code or response.status.error_code:
         raise RuntimeError(f"a write has failed: {response.status.reason}")
 

@@ -1,13 +1,15 @@
 """Searches while rows arrive, and how soon a busy server catches up: `make bench PART=ingestion`. Linux only.
 
-Nothing here waits for an idle server. The systems run one after another on the same rows:
+The systems run one after another on the same rows. Each section starts Elanus anew, on a copy of one store.
 
 writes   16 callers search without pauses, at rest and then beside steady writes, half of which replace a row.
 burst    Another program uses a core, and searches arrive at a third of the capacity. Then many rows are inserted.
 start    A server starts, and gets one search or 8 callers. The time ends when its searches are cheap.
 build    Searches arrive at a tenth of the capacity while another collection is indexed.
+chunks   Like `writes`, with the text chunks and the searches of `bench.ingestion.chunks`.
 
-Milvus and pgvector take part in the first. They search as widely as they can without exceeding Elanus's recall at rest.
+Milvus and pgvector take part in the first. Each searches as widely as it can without exceeding Elanus's recall at rest,
+or else at its narrowest.
 """
 
 from __future__ import annotations
@@ -18,52 +20,65 @@ import os
 import shutil
 import subprocess
 import sys
-import threading
 import time
-from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
-from itertools import pairwise
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from itertools import count, pairwise
 from pathlib import Path
+from statistics import fmean, median
 from tempfile import TemporaryDirectory
 from typing import Final
 
+import numpy as np
 from tests.support.releases import PREVIOUS_COMMIT
 from threadpoolctl import threadpool_limits
 
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.compare.page import NAMES
-from bench.ingestion.callers import start_callers
+from bench.documents.server import CHUNKS, fill_chunks
+from bench.ingestion import chunks
+from bench.ingestion.callers import CALLERS, pace_writes, start_callers
 from bench.ingestion.rows import Rows
-from bench.ingestion.servers import Layout, MilvusServer, PostgresServer, serve_elanus, serve_peer
+from bench.ingestion.servers import BATCH_ROWS, NAME, Layout, MilvusServer, PostgresServer, serve_elanus, serve_peer
 from bench.support.environment import ROOT
 from bench.support.results import GOAL_MISSED, print_table
 from bench.support.server_process import wrap_command
 from bench.systems.servers import MILVUS, POSTGRES, unpack_source
 
-CALLERS: Final = 16
 WRITE_ROWS: Final = 100
-WRITERS: Final = 8
-"""Writes in flight, so that slow answers do not lower their rate."""
 WINDOW_S: Final = 20.0
-WARM_UP_S, REST_S = 10.0, 10.0
+PERIOD_WINDOWS: Final = 15
+"""Five minutes. A longer run also reports its last such period."""
+WARM_UP_S, REST_S = 10.0, 60.0
 WIDTHS: Final = (16, 24, 32, 48, 64, 96, 128, 192, 256, 384, 512)
-BURST_ROWS, BURST_S_MAX = 80_000, 100.0
+BURST_ROWS, BURST_S_MAX = 80_000, 200.0
 START_CALLERS, START_S, START_SAMPLE_S = 8, 15.0, 0.25
 BUILT_ROWS: Final = 50_000
-SECTIONS: Final = ("writes", "burst", "start", "build")
+SECTIONS: Final = ("writes", "burst", "start", "build", "chunks")
 ELANUS, PREVIOUS = "Elanus", "Previous release"
 
 FILL: Final = "Loading and indexing, s"
 REST: Final = "Searches a second at rest"
 REST_RECALL: Final = "… their recall@10"
 MEAN: Final = "Searches a second under writes"
-MEAN_SHARE: Final = "… over those at rest"
-WORST_SHARE: Final = f"… in the worst {WINDOW_S:.0f} s"
-P99: Final = "… their p99, ms"
+WORST: Final = f"… in the worst {WINDOW_S:.0f} s"
+LATE_MEAN: Final = "Searches a second in the last five minutes"
+WRITE_MEDIAN, WRITE_P99 = "… a write's median, ms", "… a write's p99, ms"
 BURST: Final = f"Recovery from a burst of {BURST_ROWS:,} rows, s"
-START_RATIO: Final = f"… under {START_CALLERS} callers, over that"
 BUILD_P99: Final = "p99 at a tenth of the capacity during a build of {}, ms"
+
+GOALS: Final = {
+    MEAN: ("≥", 1.15),
+    WORST: ("≥", 1.3),
+    LATE_MEAN: ("≥", 1.3),
+    BURST: ("≤", 0.6),
+    **{chunks.WORST_SECOND.format(kind): ("≥", 2) for kind in chunks.DENSE_KINDS},
+    chunks.UNDER_WRITES.format(chunks.TEXT_MATCH): ("≥", 1.15),
+    **dict.fromkeys((WRITE_MEDIAN, WRITE_P99, chunks.WRITE_MEDIAN, chunks.WRITE_P99), ("≤", 1.25)),
+}
+"""Bounds on figures over those of 0.7.0."""
 
 Figures = dict[str, float]
 
@@ -72,61 +87,59 @@ def measure_recall(server: MilvusServer | PostgresServer, rows: Rows) -> float:
     return rows.measure_recall(server.search(rows.queries))
 
 
-@contextmanager
-def writing(server: MilvusServer | PostgresServer, rows: Rows, rows_per_s: float) -> Iterator[list[Future[None]]]:
-    """Write at this rate during the block, as far as the server keeps up. The list gets each write."""
-    writes: list[Future[None]] = []
-    is_stopped, free_writers = threading.Event(), threading.Semaphore(WRITERS)
-
-    def send(pool: ThreadPoolExecutor) -> None:
-        due_s = time.monotonic()
-        while not is_stopped.wait(max(0.0, due_s - time.monotonic())):
-            free_writers.acquire()
-            writes.append(pool.submit(server.upsert, *rows.draw(WRITE_ROWS // 2, WRITE_ROWS // 2)))
-            writes[-1].add_done_callback(lambda _: free_writers.release())
-            due_s += WRITE_ROWS / rows_per_s
-
-    with ThreadPoolExecutor(WRITERS) as pool:
-        sender = threading.Thread(target=send, args=(pool,))
-        sender.start()
-        try:
-            yield writes
-        finally:
-            is_stopped.set()
-            sender.join()
-    for write in writes:
-        write.result()
+def writing(
+    server: MilvusServer | PostgresServer, rows: Rows, rows_per_s: float
+) -> AbstractContextManager[list[Future[float]]]:
+    """Write at this rate during a block. See `pace_writes`."""
+    writes = (partial(server.upsert, *rows.draw(WRITE_ROWS // 2, WRITE_ROWS // 2)) for _ in count())
+    return pace_writes(writes, rows_per_s / WRITE_ROWS)
 
 
 def measure_writes(server: MilvusServer | PostgresServer, rows: Rows, options: argparse.Namespace) -> Figures:
+    """Measure at rest and under writes. The figures of the writes are those of their first five minutes at most."""
+    window_count = max(1, round(options.seconds / WINDOW_S))
+    first_count = min(window_count, PERIOD_WINDOWS)
     with start_callers(server.prepare_searches(rows.queries), CALLERS) as callers:
         callers.set_rate(math.inf)
         time.sleep(WARM_UP_S)
-        rest_rate = callers.measure_rate(REST_S)
         callers.set_rate(0)
-        rest_recall = measure_recall(server, rows)
+        figures = {REST_RECALL: measure_recall(server, rows)}
+        if isinstance(server, MilvusServer) and server.is_elanus:
+            server.wait_until_idle()
         callers.set_rate(math.inf)
+        rest_rates = [callers.measure_rate(REST_S / 6) for _ in range(6)]
+        print(f"bench: at rest: {list(map(round, rest_rates))}", file=sys.stderr)
+        figures = {REST: fmean(rest_rates)} | figures
         with writing(server, rows, options.writes) as writes:
             first, cpu_s, start_s = callers.answered, server.process.cpu_s(), time.monotonic()
-            rates = [callers.measure_rate(WINDOW_S) for _ in range(max(1, round(options.seconds / WINDOW_S)))]
-            written_per_s = WRITE_ROWS * sum(write.done() for write in writes) / (time.monotonic() - start_s)
+            rates = [callers.measure_rate(WINDOW_S) for _ in range(first_count)]
+            durations_s = [write.result() for write in list(writes) if write.done()]
             cpu_ms = 1000 * (server.process.cpu_s() - cpu_s) / max(1, callers.answered - first)
-            p99_ms = callers.find_p99_ms(first)
-        failed_count = callers.failed
-    print(f"bench: searches a second in each {WINDOW_S:.0f} s: {[round(rate) for rate in rates]}", file=sys.stderr)
-    mean_rate = sum(rates) / len(rates)
-    return {
-        REST: rest_rate,
-        REST_RECALL: rest_recall,
-        MEAN: mean_rate,
-        MEAN_SHARE: mean_rate / rest_rate,
-        WORST_SHARE: min(rates) / rest_rate,
-        P99: p99_ms,
-        "… all the server's CPU time for each, ms": cpu_ms,
-        "… failed": failed_count,
-        "Rows written a second": written_per_s,
-        "Recall@10 afterwards": measure_recall(server, rows),
-    }
+            figures |= {
+                MEAN: fmean(rates),
+                WORST: min(rates),
+                "… their p99, ms": callers.find_p99_ms(first),
+                "… all the server's CPU time for each, ms": cpu_ms,
+                "… rows written a second": WRITE_ROWS * len(durations_s) / (time.monotonic() - start_s),
+                WRITE_MEDIAN: 1000 * median(durations_s),
+                WRITE_P99: 1000 * float(np.quantile(durations_s, 0.99)),
+            }
+            if window_count > first_count:
+                figures |= describe_size(server, rows, "after five minutes")
+                rates += [callers.measure_rate(WINDOW_S) for _ in range(window_count - first_count)]
+                figures[LATE_MEAN] = fmean(rates[-PERIOD_WINDOWS:])
+                figures[f"… in their worst {WINDOW_S:.0f} s"] = min(rates[-PERIOD_WINDOWS:])
+                figures |= describe_size(server, rows, "at the end")
+        figures["Failed searches"] = callers.failed
+    print(f"bench: searches a second in each {WINDOW_S:.0f} s: {list(map(round, rates))}", file=sys.stderr)
+    return figures | {"Recall@10 afterwards": measure_recall(server, rows)}
+
+
+def describe_size(server: MilvusServer | PostgresServer, rows: Rows, moment: str) -> Figures:
+    figures: Figures = {f"… live rows {moment}": rows.count}
+    if isinstance(server, MilvusServer) and server.is_elanus:
+        figures[f"… sealed segments {moment}"] = server.count_segments()
+    return figures
 
 
 def measure_burst(server: MilvusServer, rows: Rows) -> Figures:
@@ -189,46 +202,96 @@ def measure_builds(server: MilvusServer, rows: Rows) -> Figures:
     return figures
 
 
-def make_rows(options: argparse.Namespace) -> Rows:
+def make_rows(options: argparse.Namespace, drawn_count: int = 0) -> Rows:
+    """Return the rows as they are once a server has been filled with `drawn_count` of them."""
     added_count = int(options.writes * (options.seconds + WINDOW_S)) + BURST_ROWS + 2 * BUILT_ROWS
-    return Rows(options.data, options.rows + added_count)
+    rows = Rows(options.data, options.rows + added_count)
+    for start in range(0, drawn_count, BATCH_ROWS):
+        rows.draw(min(BATCH_ROWS, drawn_count - start))
+    return rows
 
 
-def measure_elanus(source: Path, options: argparse.Namespace) -> Figures:
-    """Fill a store. Each section but the first starts from a copy of it."""
-    layout, rows = Layout(options.processes, options.cluster, options.partition_key), make_rows(options)
-    compiler = (sys.executable, "-m", "elanus.index.native")
-    subprocess.run(compiler, env=os.environ | {"PYTHONPATH": str(source)}, stdout=subprocess.DEVNULL, check=True)
-    with TemporaryDirectory(prefix="elanus-ingestion-") as temporary:
-        filled, copy = Path(temporary, "filled"), Path(temporary, "copy")
+class Release:
+    """A version of Elanus, and the stores that it has filled in `directory`, now or in an earlier run."""
 
-        @contextmanager
-        def serve_copy() -> Iterator[MilvusServer]:
-            shutil.rmtree(copy, ignore_errors=True)
-            shutil.copytree(filled, copy, ignore=shutil.ignore_patterns("sockets"))
-            with serve_elanus(source, copy, layout) as server:
-                server.load()
+    def __init__(self, source: Path, directory: Path, options: argparse.Namespace) -> None:
+        self._source = source
+        self._directory = directory
+        self._options = options
+        self._layout = Layout(options.processes, options.cluster, options.partition_key)
+        directory.mkdir(parents=True, exist_ok=True)
+        compiler = (sys.executable, "-m", "elanus.index.native")
+        subprocess.run(compiler, env=os.environ | {"PYTHONPATH": str(source)}, stdout=subprocess.DEVNULL, check=True)
+
+    def fill(self, workload: chunks.Workload | None) -> Figures:
+        """Fill the stores that the chosen sections need."""
+        options, figures = self._options, {}
+        if set(options.only) != {"chunks"} and not (self._directory / "vectors").exists():
+            rows = make_rows(options)
+            with self._serve_new("vectors") as server:
+                start_s = time.monotonic()
+                server.fill(rows, options.rows)
+                figures[FILL] = time.monotonic() - start_s
+        if workload is not None and not (self._directory / "chunks").exists():
+            with self._serve_new("chunks") as server:
+                fill_chunks(server.client, workload.corpus)
+        return figures
+
+    @contextmanager
+    def _serve_new(self, name: str) -> Iterator[MilvusServer]:
+        filling = self._directory / "filling"
+        shutil.rmtree(filling, ignore_errors=True)
+        with serve_elanus(self._source, filling, self._layout) as server:
+            yield server
+            server.wait_until_idle()
+        filling.rename(self._directory / name)
+
+    @contextmanager
+    def _serve_copy(self, name: str = "vectors") -> Iterator[MilvusServer]:
+        with TemporaryDirectory(dir=self._directory) as temporary:
+            copy = Path(temporary, name)
+            shutil.copytree(self._directory / name, copy, ignore=shutil.ignore_patterns("sockets"))
+            os.sync()  # The kernel would write the copy back during the measurement.
+            with serve_elanus(self._source, copy, self._layout) as server:
+                server.load(CHUNKS if name == "chunks" else NAME)
                 yield server
 
-        with serve_elanus(source, filled, layout) as server:
-            start_s = time.monotonic()
-            server.fill(rows, options.rows)
-            figures = {FILL: time.monotonic() - start_s}
-        if "writes" in options.only:
-            with serve_copy() as server:
-                figures |= measure_writes(server, rows, options)
-        if "burst" in options.only:
-            with serve_copy() as server:
-                figures |= measure_burst(server, rows)
-        if "start" in options.only:
-            with serve_copy() as server:
-                idle_s = figures["Time to full speed after a start, s"] = measure_start(server, rows, is_busy=False)
-            with serve_copy() as server:
-                figures[START_RATIO] = measure_start(server, rows, is_busy=True) / idle_s
-        if "build" in options.only:
-            with serve_copy() as server:
-                figures |= measure_builds(server, rows)
-    return figures
+    def measure(self, section: str, workload: chunks.Workload | None) -> Figures:
+        if section == "chunks":
+            assert workload is not None
+            with self._serve_copy("chunks") as server:
+                return chunks.measure_chunks(server, workload)
+        rows = make_rows(self._options, self._options.rows)
+        with self._serve_copy() as server:
+            if section == "writes":
+                return measure_writes(server, rows, self._options)
+            if section == "burst":
+                return measure_burst(server, rows)
+            if section == "build":
+                return measure_builds(server, rows)
+            idle_s = measure_start(server, rows, is_busy=False)
+        with self._serve_copy() as server:
+            busy_s = measure_start(server, rows, is_busy=True)
+        return {"Time to full speed after a start, s": idle_s, f"… under {START_CALLERS} callers, s": busy_s}
+
+
+def measure_releases(directory: Path, options: argparse.Namespace) -> dict[str, Figures]:
+    """Return the median of each figure over the runs, in which the releases take turns."""
+    releases = {ELANUS: Release(ROOT / "src", directory / "elanus", options)}
+    if options.previous:
+        releases[PREVIOUS] = Release(unpack_source(PREVIOUS_COMMIT), directory / "previous", options)
+    workload = chunks.Workload(options.data) if "chunks" in options.only else None
+    runs = {label: [release.fill(workload)] for label, release in releases.items()}
+    for section in options.only:
+        for label, release in options.runs * list(releases.items()):
+            runs[label].append(release.measure(section, workload))
+            print(f"bench: {label}, {section}:", *map(format_figure, runs[label][-1].values()), file=sys.stderr)
+    return {label: find_medians(own) for label, own in runs.items()}
+
+
+def find_medians(runs: Sequence[Figures]) -> Figures:
+    names = dict.fromkeys(name for figures in runs for name in figures)
+    return {name: median(figures[name] for figures in runs if name in figures) for name in names}
 
 
 def choose_width(server: MilvusServer | PostgresServer, rows: Rows, recall_max: float) -> int:
@@ -252,18 +315,9 @@ def measure_peer(name: str, recall_max: float, options: argparse.Namespace) -> F
 def list_goals(results: dict[str, Figures]) -> Iterator[tuple[str, float, str, float]]:
     """Yield the name, the measured value, the comparison and the bound of each goal that this run has measured."""
     ours, previous = results[ELANUS], results.get(PREVIOUS, {})
-    for name, sign, bound in (
-        (MEAN_SHARE, "≥", 0.45),
-        (WORST_SHARE, "≥", 0.25),
-        (BURST, "≤", 60),
-        (START_RATIO, "≤", 1.5),
-    ):
-        if name in ours:
-            yield name, ours[name], sign, bound
-    bounds = {P99: 0.35, FILL: 1.03, BUILD_P99.format("AUTOINDEX"): 2, BUILD_P99.format("IVF_SQ8"): 2}
-    for name, bound in bounds.items():
+    for name, (sign, bound) in GOALS.items():
         if name in previous:
-            yield f"{name}, over the previous release's", ours[name] / previous[name], "≤", bound
+            yield f"{name}, over the previous release's", ours[name] / previous[name], sign, bound
     for label, theirs in results.items():
         if label not in (ELANUS, PREVIOUS) and MEAN in ours:
             yield f"{MEAN}, over those of {label}", ours[MEAN] / theirs[MEAN], "≥", 2
@@ -286,20 +340,23 @@ def main() -> int:
     parser.add_argument("--writes", type=float, default=640, help="rows a second")
     parser.add_argument("--only", nargs="+", choices=SECTIONS, default=SECTIONS)
     parser.add_argument("--peers", nargs="*", choices=("milvus", "postgres"), default=("milvus", "postgres"))
-    parser.add_argument("--previous", action=argparse.BooleanOptionalAction, default=True, help="also the last release")
+    parser.add_argument("--previous", action=argparse.BooleanOptionalAction, default=False, help="the last release too")
+    parser.add_argument("--runs", type=int, default=1, help="of each section with Elanus; the table has the medians")
+    parser.add_argument("--keep", type=Path, help="keep the filled stores in this directory, and reuse them")
     parser.add_argument("--processes", type=int, default=1)
     parser.add_argument("--cluster", action="store_true", help="with two replicas; needs etcd")
     parser.add_argument("--partition-key", action="store_true")
     options = parser.parse_args()
     threadpool_limits(1)  # Idle BLAS threads would spin at the servers' expense.
-    results = {ELANUS: measure_elanus(ROOT / "src", options)}
-    if options.previous:
-        results[PREVIOUS] = measure_elanus(unpack_source(PREVIOUS_COMMIT), options)
+    with TemporaryDirectory(prefix="elanus-ingestion-") as temporary:
+        results = measure_releases((options.keep or Path(temporary)).resolve(), options)
     for system in (MILVUS, POSTGRES):
         if system.name in options.peers and "writes" in options.only:
             figures = measure_peer(system.name, results[ELANUS][REST_RECALL], options)
             results[f"{NAMES[system.name]} {system.version()}"] = figures
     title = f"{options.rows:,} rows, and {options.writes:g} a second for {options.seconds:g} s"
+    if options.only == ["chunks"]:
+        title = f"{chunks.ROW_COUNT:,} chunks, and {chunks.ROWS_PER_S} a second"
     lines = [(name, *(format_figure(figures.get(name)) for figures in results.values())) for name in results[ELANUS]]
     print_table([title, *results], lines)
     goals = list(list_goals(results))

@@ -51,6 +51,7 @@ from bench.support import watched_server
 from bench.support.environment import compile_kernel
 from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.watched_server import Hold, read_holds
+from bench.systems.servers import unpack_source
 from elanus.base.runtime.core_reservation import LONG_WORK_THREAD_NAME, LOW_PRIORITY_THREAD_NAME
 
 DENSE_SEARCHES: Final = ("top 10", "tenant ==", "JSON document in 10 (Dify)", "groups any of 3")
@@ -201,15 +202,16 @@ def check_answers(subject: Subject, model: Corpus, outcome: Outcome, seed: str) 
 
 
 def measure_elanus(
-    corpus: Corpus, load: Load, connect: Callable[[str], Any]
+    corpus: Corpus, load: Load, connect: Callable[[str], Any], source: Path | None = None
 ) -> tuple[Outcome, dict[str, float], list[Hold]]:
     """Return the outcome, the CPU ratio of each search, and the holds of the event loop under the load."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="elanus-live-")))
-        with serve(directory / "live") as server:
+        with serve(directory / "live", source=source) as server:
             server.fill_chunks(corpus)
         shutil.copytree(directory / "live", directory / "rest")
-        live, rest = (stack.enter_context(serve(directory / name, program=WATCHED_SERVER)) for name in ("live", "rest"))
+        serve_watched = partial(serve, program=WATCHED_SERVER, source=source)
+        live, rest = (stack.enter_context(serve_watched(directory / name)) for name in ("live", "rest"))
         for server in (live, rest):
             server.client = stack.enter_context(closing(connect(f"http://127.0.0.1:{server.port}")))
             server.client.load_collection(CHUNKS)
@@ -301,6 +303,8 @@ def main() -> int:
     parser.add_argument("--searches-per-s", type=float, default=20)
     parser.add_argument("--writes-per-s", type=float, default=6, help="four of five replace a document of 20 chunks")
     parser.add_argument("--peers", nargs="*", choices=PEERS, default=list(PEERS))
+    parser.add_argument("--commit", help="run the server of this commit instead of the working tree's")
+    parser.add_argument("--own-client", action=argparse.BooleanOptionalAction, default=True, help="elanus.connect too")
     options = parser.parse_args()
     if options.rows <= 0 or options.rows % 500:
         parser.error("--rows must be a positive multiple of 500")
@@ -308,9 +312,12 @@ def main() -> int:
     compile_kernel()
     corpus = Corpus(options.data, options.rows)
     load = Load(options.seconds, min(options.window, options.seconds), options.searches_per_s, options.writes_per_s)
-    outcome, ratios, holds = measure_elanus(corpus, load, MilvusClient)
-    outcomes = {ELANUS: outcome, OWN_CLIENT: measure_elanus(corpus, load, elanus.connect)[0]}
-    if faults := outcome.faults + outcomes[OWN_CLIENT].faults:
+    source = unpack_source(options.commit) if options.commit else None
+    outcome, ratios, holds = measure_elanus(corpus, load, MilvusClient, source)
+    outcomes = {ELANUS: outcome}
+    if options.own_client:
+        outcomes[OWN_CLIENT] = measure_elanus(corpus, load, elanus.connect, source)[0]
+    if faults := [fault for outcome in outcomes.values() for fault in outcome.faults]:
         raise SystemExit(f"bench: Elanus's answers differ from the model: {'; '.join(faults)}")
     for kind in map(PEERS.__getitem__, options.peers):
         with serve_subject(kind, corpus) as subject:

@@ -39,6 +39,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     CompactionPolicy,
     LiveDefinitions,
     drop_files,
+    find_burst,
     merged_soon,
     plan_compactions,
     plan_rewrites,
@@ -713,6 +714,32 @@ def test_merged_soon_accounts_for_running_merges() -> None:
     assert merged_soon(whole, [{0, 1}], policy) == {-1, 2}
     assert merged_soon(whole, [{0, 1, 2}], policy) == set()
     assert merged_soon(whole, [], policy) == {0, 1, 2, 4}
+
+
+@pytest.mark.parametrize(
+    ("indexed_rows", "waiting_rows", "partition_id", "shard_count", "is_burst"),
+    [
+        (80_000, 12_000, 0, 1, True),
+        (40_000, 12_000, 0, 1, False),
+        (200_000, 12_000, 0, 1, False),
+        (80_000, 12_000, 1, 1, False),
+        (40_000, 6000, 0, 1, False),
+        (40_000, 6000, 0, 2, True),
+    ],
+)
+def test_a_burst_is_only_what_would_be_merged_with_far_more_indexed_rows(
+    indexed_rows: int, waiting_rows: int, partition_id: int, shard_count: int, is_burst: bool
+) -> None:
+    manifest = _manifest(np.random.default_rng(1), 3)
+    large, *small = (
+        msgspec.structs.replace(entry, row_count=count, partition_id=0, scalars=FileRef("", count, 0), bytes_max=0)
+        for entry, count in zip(manifest.segments, (indexed_rows, waiting_rows, waiting_rows), strict=True)
+    )
+    index = IndexFile(1, 101, "HNSW", "L2", FileRef("", 0, 0))
+    large = msgspec.structs.replace(large, partition_id=partition_id, indexes=(index,))
+    manifest = msgspec.structs.replace(manifest, segments=(large, *small))
+    burst_ids = find_burst(manifest, CompactionPolicy(MIB, 2), {1: waiting_rows, 2: waiting_rows}, shard_count)
+    assert burst_ids == ({1, 2} if is_burst else set())
 
 
 def test_merge_omits_text_files_of_concurrently_dropped_field() -> None:

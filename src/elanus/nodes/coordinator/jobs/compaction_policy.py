@@ -10,8 +10,10 @@ in the shard's delete files, and the policy estimates which segments they hit.
 
 Building an index takes far longer than merging. So no index is built for a segment that a running merge will replace.
 For at most the build's own duration, it also waits for a merge that can start once those have finished, or for a future
-merge with rows that are still growing. Searches use an interim index meanwhile. A burst is the exception: see
-`index_builds`.
+merge with rows that are still growing. Searches use an interim index meanwhile.
+
+A *burst* is many unindexed rows whose merge would rewrite far more indexed ones, which takes about twice as long as
+indexing the burst alone. So while searches have to scan a burst, it is indexed first and merged afterwards.
 """
 
 from __future__ import annotations
@@ -43,6 +45,10 @@ DELETE_FILES_MAX: Final = 64
 SIZE_RATIO_MAX: Final = 4
 WAITING_SEGMENTS_MAX: Final = 16
 """Segments wait for each other only if at most this many of their size fill a segment."""
+BURST_ROWS_MIN: Final = 20_000
+"""A burst has more rows than this in all of a collection's shards. Fewer are scanned quickly."""
+BURST_RATIO_MIN: Final = 2
+"""Its merge rewrites more than this many times as many indexed rows."""
 EXPIRED_MS_MAX: Final = 24 * 3600 * 1000
 """How long an expired row may wait for more rows of its segment to expire."""
 
@@ -126,6 +132,19 @@ def merged_soon(manifest: Manifest, merging: Iterable[Set[int]], policy: Compact
     segments = [*waiting.values(), *outputs]
     plans = plan_compactions(msgspec.structs.replace(manifest, segments=tuple(segments)), policy)
     return {entry.segment_id for group in plans if len(group) > 1 for entry in group}
+
+
+def find_burst(manifest: Manifest, policy: CompactionPolicy, waiting: Mapping[int, int], shard_count: int) -> set[int]:
+    """Return the segments of a shard's burst. `waiting` has the row count of each that lacks an index, by its id."""
+    burst_ids: set[int] = set()
+    for group in plan_compactions(manifest, policy):
+        own_ids = {entry.segment_id for entry in group} & waiting.keys()
+        others = (entry for entry in group if entry.segment_id not in own_ids)
+        indexed_count = sum(entry.row_count for entry in others if list_requested_indexes(entry))
+        if indexed_count > BURST_RATIO_MIN * sum(map(waiting.__getitem__, own_ids)):
+            burst_ids |= own_ids
+    is_large = shard_count * sum(map(waiting.__getitem__, burst_ids)) > BURST_ROWS_MIN
+    return burst_ids if is_large else set()
 
 
 def should_delay_build(entry: SegmentEntry, segment_bytes_max: int, age_s: float, build_s: float) -> bool:

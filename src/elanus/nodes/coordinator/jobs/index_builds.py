@@ -1,9 +1,6 @@
 """Plans, runs and commits index builds.
 
 A build on a small segment waits while its partition has growing rows, with which the segment will soon merge.
-
-A *burst* is many unindexed rows beside far more indexed ones. Their merge rewrites all rows, and takes about twice as
-long as indexing the burst alone. So while searches have to scan a burst, it is indexed first and merged afterwards.
 """
 
 from __future__ import annotations
@@ -15,7 +12,7 @@ from elanus.base.errors import ElanusError, TooLargeError, check
 from elanus.base.lru import LruCache
 from elanus.index.errors import IndexBuildError
 from elanus.index.inverted_index.text_builds import without_shared
-from elanus.index.scalars.default_indexes import is_default_index, list_requested_indexes
+from elanus.index.scalars.default_indexes import is_default_index
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import Collection
 from elanus.model.index import IndexDefinition
@@ -30,10 +27,6 @@ from elanus.nodes.task_cost import build_cores, build_s
 
 BUILD_FAILURES_MAX: Final = 1024
 """Build failures to remember; a forgotten build is retried."""
-BURST_ROWS_MIN: Final = 20_000
-"""A burst has more rows than this in all of a collection's shards. Fewer are scanned quickly."""
-BURST_RATIO_MIN: Final = 2
-"""The indexed rows are more than this many times as many."""
 
 MissingIndex = tuple[SegmentEntry, IndexDefinition]
 """A segment and an index that it needs."""
@@ -63,20 +56,10 @@ class IndexBuilds:
 
     def record_backlog(self, collection: Collection, manifest: Manifest) -> None:
         """Record the rows that wait for a requested index. `manifest` may leave out the segments that need no work."""
-        row_count = sum(self._count_waiting_rows(collection, manifest.segments).values())
+        row_count = sum(self.count_waiting_rows(collection, manifest.segments).values())
         self.backlog.record(manifest.vchannel, row_count, self._runtime.clock.monotonic_s())
 
-    def find_burst(self, collection: Collection, manifest: Manifest, unsettled: Manifest) -> Set[int]:
-        """Return the segments of the shard's burst, if it has one. `unsettled` has the segments that may need work."""
-        waiting = self._count_waiting_rows(collection, unsettled.segments)
-        waiting_count = sum(waiting.values())
-        if waiting_count * len(collection.vchannels) <= BURST_ROWS_MIN:
-            return set()
-        others = (entry for entry in manifest.segments if entry.segment_id not in waiting)
-        indexed_count = sum(entry.row_count for entry in others if list_requested_indexes(entry))
-        return set(waiting) if indexed_count > BURST_RATIO_MIN * waiting_count else set()
-
-    def _count_waiting_rows(self, collection: Collection, entries: Sequence[SegmentEntry]) -> dict[int, int]:
+    def count_waiting_rows(self, collection: Collection, entries: Sequence[SegmentEntry]) -> dict[int, int]:
         """Return the row count of each segment that lacks a requested index, by its id."""
         missing = self.missing_indexes(collection, entries)
         return {entry.segment_id: entry.row_count for entry, index in missing if not is_default_index(index.index_id)}

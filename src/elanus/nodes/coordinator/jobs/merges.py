@@ -34,6 +34,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     LiveDefinitions,
     awaits_busy_segment,
     bytes_allowed,
+    find_burst,
     has_new_deletes,
     limit_segments,
     merged_soon,
@@ -138,7 +139,7 @@ class Merges:
         building = {segment_id for task in builds for segment_id in task.segment_ids}
         busy_ids = replaced | building | burst_ids
         free = without_segments(manifest, busy_ids)
-        few = msgspec.structs.replace(policy, merge_count_min=2, expects_flushes=False)
+        few = _for_idle_shard(policy)
         compacts = self._tasks.compacts(collection)
         eventual = policy if is_ingesting else few
         plans = plan_compactions(free, eventual if is_idle else policy) if compacts else []
@@ -165,6 +166,14 @@ class Merges:
             waits |= bool(soon)
         replaced |= soon
         return MergePlan(replaced, without_segments(free, replaced), waits)
+
+    def find_burst(self, collection: Collection, manifest: Manifest) -> Set[int]:
+        """Return the segments of the shard's burst, if it has one: see `compaction_policy`."""
+        waiting = self._builds.count_waiting_rows(collection, manifest.segments)
+        if not waiting or not self._tasks.compacts(collection):
+            return set()
+        policy = _for_idle_shard(self.policy(collection, manifest))
+        return find_burst(manifest, policy, waiting, len(collection.vchannels))
 
     def _may_await_merge(self, collection: Collection, entry: SegmentEntry) -> bool:
         """Return whether the segment is younger than its longest build, which waiting for a merge may save."""
@@ -413,3 +422,8 @@ class Merges:
         merges = self.manual.ended(collection.vchannels)
         status = CompactionStatus.EXECUTING if goes_on else CompactionStatus.COMPLETED
         return CompactionState(status, executing, len(merges), merges=merges)
+
+
+def _for_idle_shard(policy: CompactionPolicy) -> CompactionPolicy:
+    """Return the policy by which the last few segments are merged."""
+    return msgspec.structs.replace(policy, merge_count_min=2, expects_flushes=False)

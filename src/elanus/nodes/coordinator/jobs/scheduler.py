@@ -285,11 +285,11 @@ class BackgroundScheduler:
         return expects_more_rows(state.manifest, status, now_ms, self._tasks.limits.index_rows_min)
 
     async def _find_searched_burst(self, collection: Collection, settled: SettledShards, vchannel: str) -> Set[int]:
-        """Return the segments of the shard's burst (see `index_builds`), or none if nobody searches the shard."""
+        """Return the segments of the shard's burst, or none if nobody searches the shard."""
         state = await self._tasks.shards.read_cached(vchannel)
         if state is None:
             return set()
-        burst_ids = self.builds.find_burst(collection, state.manifest, settled.unsettled(collection, state.manifest))
+        burst_ids = self.merges.find_burst(collection, settled.unsettled(collection, state.manifest))
         with suppress(ElanusError):  # A channel without an owner is not searched.
             if burst_ids and (await self._tasks.owner_calls.status(vchannel)).is_searched:
                 return burst_ids

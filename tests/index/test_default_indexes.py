@@ -163,10 +163,17 @@ def test_paths_that_are_decoded_together_have_the_values_of_each_alone(
     documents = [*map(msgspec.json.encode, draw_documents(random.Random(1), 100)), odd, b'{"\\"":1}']
     column = Column(pa.array(documents, pa.large_binary()))
     paths = [("a",), ("a", "b"), ("a", 0), ("b", "a", "b"), ('"',), (0,), ()]
-    alone = [json_shredding.decoded_values(column, path) for path in paths]
+    expected = [[json_shredding._walk(document, path) for document in documents] for path in paths]
     monkeypatch.setattr(json_shredding, "DECODED_BYTES_MAX", 300)
-    for values, expected in zip(json_shredding.decode_paths(column, paths), alone, strict=True):
-        assert values == [None if value is msgspec.UNSET else value for value in expected] or values == expected
+    for start in range(len(paths)):
+        for stop in range(start + 1, len(paths) + 1):
+            assert list(json_shredding.decode_paths(column, paths[start:stop])) == expected[start:stop]
+
+
+def test_a_path_is_decoded_without_its_siblings() -> None:
+    column = Column(pa.array([b'{"meta":{"source":"a","floats":[1e999],"page":2}}'], pa.large_binary()))
+    with patch.object(json_shredding, "_walk_all", side_effect=AssertionError("msgspec has met the large number")):
+        assert list(json_shredding.decode_paths(column, [("meta", "source"), ("meta", "page")])) == [["a"], [2]]
 
 
 def test_a_json_index_reads_its_text_once_and_in_short_calls() -> None:

@@ -1,6 +1,6 @@
-"""JSON shredding: decodes JSON columns into typed columns, one path at a time.
+"""JSON shredding: decodes paths of JSON columns into typed columns.
 
-Arrow joins a block of documents into one JSON array, and msgspec decodes it in C with a type that names only the path,
+Arrow joins a block of documents into one JSON array, and msgspec decodes it in C with a type that names only the paths,
 so everything else is skipped rather than built. The little per-row Python code (picking the leaf and its type) runs
 once per source and path, because the result is cached in the source's `ShredCache`. A growing source extends
 the cached result by its new rows.
@@ -13,12 +13,12 @@ a document too deep for the stack has no value at any path.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import chain, compress
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 import numpy as np
@@ -53,7 +53,6 @@ UNSURE_SHARE: Final = 2
 MISSING, BOOL, INTEGER, FLOAT, STRING, LIST, OBJECT = range(7)
 _CODES: Final[dict[type, int]] = {
     type(None): MISSING,
-    msgspec.UnsetType: MISSING,
     bool: BOOL,
     int: INTEGER,
     float: FLOAT,
@@ -319,10 +318,10 @@ def _concatenate_lists(parts: Sequence[ListShred]) -> ListShred:
     )
 
 
-def split_into_blocks(column: Column, bytes_max: int = 0) -> list[Column]:
-    """Return at least one consecutive part of a JSON column, each of about `bytes_max`, or `BLOCK_BYTES`, at most."""
+def split_into_blocks(column: Column) -> list[Column]:
+    """Return at least one consecutive part of a JSON column, each of about `BLOCK_BYTES` at most."""
     size_bytes = max(1, column.values.nbytes)
-    step = max(1, min(BLOCK_ROWS, len(column) * (bytes_max or BLOCK_BYTES) // size_bytes))
+    step = max(1, min(BLOCK_ROWS, len(column) * BLOCK_BYTES // size_bytes))
     return [column.slice(start, min(start + step, len(column))) for start in range(0, max(len(column), 1), step)]
 
 
@@ -340,46 +339,38 @@ def _concatenate(blocks: Sequence[Shred]) -> Shred:
 
 def decoded_values(column: Column, path: Path) -> list[Any]:
     """Return each row's value at `path` as a Python object, or None if it is missing or null."""
-    if len(column) == 0:
-        return []
-    documents = _fill_nulls(column)
-    if len(path) > TYPED_STEPS_MAX or not all(map(_is_plain, path)):
-        return _walk_all(documents, path)
-    decoder, structs = _decoder(path)
-    values = _decode_all(decoder, documents)
-    if values is None:
-        return _walk_all(documents, path)
-    for step, struct in zip(path, structs, strict=True):
-        if isinstance(step, str):
-            values = [value.leaf if type(value) is struct else None for value in values]
-        else:
-            values = _take_step(values, step)
+    (values,) = decode_paths(column, (path,))
     return values
 
 
 def decode_paths(column: Column, paths: Sequence[Path]) -> Iterator[list[Any]]:
-    """Yield what `decoded_values` returns for each path. Paths that begin with a key share one pass over the text."""
-    keys = tuple({path[0]: None for path in paths if path and isinstance(path[0], str) and _is_plain(path[0])})
-    decoder, struct = _members_decoder(keys)
-    objects = _decode_all(decoder, _fill_nulls(column)) if keys and len(column) else None
-    if objects is not None:
-        empty = struct()
-        objects = [one if type(one) is struct else empty for one in objects]
+    """Yield what `decoded_values` returns for each path, from one pass over the text if msgspec can decode it."""
+    documents = _fill_nulls(column) if len(column) else []
+    typed_paths = tuple(filter(_is_typed, paths))
+    decoder, shape = _decoder(typed_paths)
+    decoded = _decode_all(decoder, documents) if typed_paths and len(column) else None
     for path in paths:
-        if objects is None or not path or path[0] not in keys:
+        if decoded is not None and path in typed_paths:
+            yield _take_path(decoded, shape, path)
+        elif len(typed_paths) > 1 and path in typed_paths:  # The value that it rejects may be another path's.
             yield decoded_values(column, path)
-            continue
-        values = list(map(attrgetter(struct.__struct_fields__[keys.index(path[0])]), objects))
-        for step in path[1:]:
-            values = _take_step(values, step)
-        yield values
+        else:
+            yield _walk_all(documents, path)
 
 
-def _take_step(values: list[Any], step: PathStep) -> list[Any]:
-    """Return the member or the element of each decoded value, or None where it has none."""
-    if isinstance(step, str):
-        return [value.get(step) if type(value) is dict else None for value in values]
-    return [value[step] if type(value) is list and len(value) > step else None for value in values]
+def _take_path(values: list[Any], shape: _Shape, path: Path) -> list[Any]:
+    """Return each value's part at `path`, or None where it has none. The values were decoded by `shape`."""
+    for step in path:
+        struct = shape.struct
+        if isinstance(step, int):
+            values = [value[step] if type(value) is list and len(value) > step else None for value in values]
+            shape = shape.element or _WHOLE
+        elif struct is None:
+            values = [value.get(step) if type(value) is dict else None for value in values]
+        else:
+            read_member, shape = shape.members[step]
+            values = [read_member(value) if type(value) is struct else None for value in values]
+    return values
 
 
 def _decode_all(decoder: msgspec.json.Decoder[Any], documents: list[bytes] | pa.Array) -> list[Any] | None:
@@ -423,35 +414,52 @@ def _is_plain(step: PathStep) -> bool:
     return isinstance(step, int) or (step.isprintable() and '"' not in step and "\\" not in step)
 
 
-class _AnyObject(msgspec.Struct, gc=False):
-    """A JSON object whose members are all skipped."""
+def _is_typed(path: Path) -> bool:
+    """Return whether a typed decoder can follow the path."""
+    return len(path) <= TYPED_STEPS_MAX and all(map(_is_plain, path))
+
+
+class _Shape(NamedTuple):
+    """The type `kind` by which msgspec builds only some paths of a value, and skips all else.
+
+    An object becomes a `struct`. `members` has, by key, the function that reads the struct's field, and its shape.
+    `element` is the shape of an array's elements, if a path leads through them.
+    """
+
+    kind: Any
+    struct: Any
+    members: Mapping[str, tuple[Callable[[Any], Any], _Shape]]
+    element: _Shape | None
+
+
+_WHOLE: Final = _Shape(Any, None, {}, None)
+"""The shape of a value at which a path ends."""
 
 
 @lru_cache(maxsize=PATH_TYPES_MAX)
-def _decoder(path: Path) -> tuple[msgspec.json.Decoder[Any], tuple[Any, ...]]:
-    """Return a decoder for an array of documents that builds only `path`, and the struct type of each step."""
-    kind: Any = Any
-    structs: list[Any] = []
-    for step in reversed(path):
-        if isinstance(step, str):
-            struct = msgspec.defstruct(
-                "Step", [("leaf", kind, msgspec.field(name=step, default=msgspec.UNSET))], gc=False
-            )
-            structs.append(struct)
-            kind = struct | list[msgspec.Raw] | None | bool | int | float | str
-        else:
-            structs.append(None)
-            kind = list[kind] | _AnyObject | None | bool | int | float | str
-    return msgspec.json.Decoder(list[kind]), tuple(reversed(structs))
+def _decoder(paths: tuple[Path, ...]) -> tuple[msgspec.json.Decoder[Any], _Shape]:
+    """Return a decoder for an array of documents that builds only `paths`, and the shape of a document."""
+    shape = _build_shape(paths)
+    kind: Any = shape.kind
+    return msgspec.json.Decoder(list[kind]), shape
 
 
-@lru_cache(maxsize=PATH_TYPES_MAX)
-def _members_decoder(keys: tuple[str, ...]) -> tuple[msgspec.json.Decoder[Any], Any]:
-    """Return a decoder for an array of documents that builds only these members, and the struct that has them."""
-    fields = [(f"member_{number}", Any, msgspec.field(name=key, default=None)) for number, key in enumerate(keys)]
+def _build_shape(paths: Sequence[Path]) -> _Shape:
+    if () in paths:
+        return _WHOLE
+    fields: list[tuple[str, Any, Any]] = []
+    members = {}
+    for key in dict.fromkeys(path[0] for path in paths):
+        if isinstance(key, str):
+            name = f"member_{len(fields)}"
+            member = _build_shape([path[1:] for path in paths if path[0] == key])
+            fields.append((name, member.kind, msgspec.field(name=key, default=None)))
+            members[key] = attrgetter(name), member
     struct: Any = msgspec.defstruct("Members", fields, gc=False)
-    kind: Any = struct | list[msgspec.Raw] | None | bool | int | float | str
-    return msgspec.json.Decoder(list[kind]), struct
+    element_paths = [path[1:] for path in paths if isinstance(path[0], int)]
+    element = _build_shape(element_paths) if element_paths else None
+    element_kind: Any = msgspec.Raw if element is None else element.kind
+    return _Shape(struct | list[element_kind] | None | bool | int | float | str, struct, members, element)
 
 
 def _walk(document: bytes, path: Path) -> Any:
@@ -582,7 +590,7 @@ def classify_lists(values: list[Any]) -> ListShred:
     """Convert decoded values to a `ListShred`."""
     count = len(values)
     is_list = np.fromiter((type(value) is list for value in values), np.bool_, count)
-    is_missing = np.fromiter((value is None or value is msgspec.UNSET for value in values), np.bool_, count)
+    is_missing = np.fromiter((value is None for value in values), np.bool_, count)
     arrays = _chosen(values, is_list)
     lengths = np.zeros(count, np.int64)
     lengths[is_list] = [len(array) for array in arrays]

@@ -54,8 +54,6 @@ PATHS_MAX: Final = 1024
 
 A column with more paths typically uses objects as maps, so each of the further paths occurs in few documents.
 """
-FLATTENED_BYTES_MAX: Final = 4 * json_shredding.BLOCK_BYTES
-"""The documents that are flattened at once. Each path has a fixed cost in each block, and larger ones hold the GIL."""
 
 
 Spans: TypeAlias = tuple[tuple[int, int], ...]
@@ -154,8 +152,8 @@ def _flatten_documents(column: Column, prefix: Path) -> tuple[dict[Path, _PathVa
     """
     by_path: defaultdict[Path, _PathValues] = defaultdict(_PathValues)
     knows_all = True
-    start = 0
-    for block in json_shredding.split_into_blocks(column, FLATTENED_BYTES_MAX) if len(column) else ():
+    for start in range(0, len(column), json_shredding.BLOCK_ROWS):
+        block = column.slice(start, min(start + json_shredding.BLOCK_ROWS, len(column)))
         tie_breakers = count()
         first = _Members(prefix, start + np.arange(len(block)), json_shredding.decoded_values(block, prefix))
         pending = [(-len(block), next(tie_breakers), first)]
@@ -168,7 +166,6 @@ def _flatten_documents(column: Column, prefix: Path) -> tuple[dict[Path, _PathVa
             by_path[members.path].add(members.rows, shred, members.values)
             for child in _members(members, shred.kinds == json_shredding.OBJECT):
                 heappush(pending, (-len(child.rows), next(tie_breakers), child))
-        start += len(block)
     return by_path, knows_all
 
 

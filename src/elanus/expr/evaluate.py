@@ -40,9 +40,8 @@ from elanus.expr.column_source import PlannedLookups, Scope, Source
 from elanus.expr.execution.index_lookup import INDEXED, Lookup, lookup_of, run_lookup, scan_leaf
 from elanus.expr.execution.predicates import Truth, count_unparsed_rows
 from elanus.expr.execution.struct_elements import ElementSource, satisfies_quantifier
-from elanus.expr.operators.text_match import count_unanalyzed_rows
+from elanus.expr.operators.text_match import is_quick
 from elanus.model.columns import Mask, Rows
-from elanus.text.matching import TermMatch
 
 _CHEAP: Final = 2
 _CHEAP_SHARE: Final = 16
@@ -110,8 +109,7 @@ def estimate_mask_cost(tree: Tree, scope: Scope, decode_cost: DecodeCost) -> flo
     if lookup is not None:
         return lookup.cost
     leaf = tree.leaf if isinstance(tree, Not) else tree
-    is_analyzed = isinstance(leaf, MatchText) and not count_unanalyzed_rows(leaf, scope.source)
-    if is_analyzed and isinstance(leaf, MatchText) and isinstance(leaf.test, TermMatch):
+    if isinstance(leaf, MatchText) and is_quick(leaf, scope.source):
         return len(leaf.test.terms) * (_TERM_LOOKUP_COST + _TERM_ROW_COST * scope.count)
     read_count = count_unparsed_rows(leaf, scope)
     scan_cost = cost(tree) * (read_count + _SHREDDED_SHARE * max(0, scope.count - read_count))

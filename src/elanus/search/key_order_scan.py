@@ -113,7 +113,7 @@ def scan_in_key_order(
     field_ids = tuple(filter_.field_ids)
     while (budget := budget - count) >= 0:
         cost_us = count * (HIT_US + filter_row_us(reader, filter_)) + reader.decode_us(field_ids, 1)
-        cost_us += estimate_analysis_us(reader, filter_)
+        cost_us += estimate_analysis_us(reader, filter_, count)
         rows, key_count, last = yield cost_us, partial(scan, start, count)
         matches.append(rows)
         missing -= key_count

@@ -19,7 +19,7 @@ from elanus.expr import Filter, Source, element_mask, evaluate
 from elanus.expr.binding.bound_tree import And, MatchText, Not, Or, Tree, cost, operands
 from elanus.expr.column_source import PlannedLookups, Scope
 from elanus.expr.evaluate import LISTED_SHARE, estimate_mask_cost
-from elanus.expr.operators.text_match import count_unanalyzed_rows
+from elanus.expr.operators.text_match import FEW_SHARE, count_unanalyzed_rows, is_quick
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows
 from elanus.model.ttl import unexpired_mask
@@ -160,21 +160,24 @@ class UncachedMask(NamedTuple):
             return 0.0
         decode_cost = partial(estimate_decoding, self.reader, filter_.root)
         mask_cost = estimate_mask_cost(filter_.root, Scope(self.source, None, None, self.lookups), decode_cost)
-        return max(COMPARISON_US * mask_cost, estimate_analysis_us(self.reader, filter_))
+        return max(COMPARISON_US * mask_cost, estimate_analysis_us(self.reader, filter_, self.reader.row_count))
 
 
-def estimate_analysis_us(reader: SegmentReader, filter_: Filter) -> float:
-    """Estimate the microseconds to analyze a growing segment's new texts for the filter's matches; 0 if none are new.
+def estimate_analysis_us(reader: SegmentReader, filter_: Filter, row_count: int) -> float:
+    """Estimate the microseconds that analyzing a growing segment's texts adds to testing `row_count` of its rows.
 
-    Any other result is too much for the event loop, since even one text may have to wait for another thread's analysis.
+    Unless all text matches are quick, the result is too much for the event loop: even one new text may have to wait for
+    another thread's analysis.
     """
     if filter_.root is None or not isinstance(reader, GrowingReader):
         return 0.0
-    cost_us = 0.0
-    for leaf in _find_text_matches(filter_.root):
-        row_us = COMPARISON_US * cost(leaf) + _excess_us(reader, leaf.operand.field_id)
-        cost_us += row_us * count_unanalyzed_rows(leaf, reader)
-    return INLINE_US_MAX + cost_us if cost_us else 0.0
+    leaves = [leaf for leaf in _find_text_matches(filter_.root) if not is_quick(leaf, reader)]
+    cost_us = INLINE_US_MAX + 1 if leaves else 0.0
+    if row_count * FEW_SHARE > reader.row_count:  # The cache is extended.
+        for leaf in leaves:
+            row_us = COMPARISON_US * cost(leaf) + _excess_us(reader, leaf.operand.field_id)
+            cost_us += row_us * count_unanalyzed_rows(leaf, reader)
+    return cost_us
 
 
 def _find_text_matches(tree: Tree) -> list[MatchText]:

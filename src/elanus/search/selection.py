@@ -130,7 +130,8 @@ class Selection(msgspec.Struct):
         if keys is not None:
             cost_us = SEGMENT_US + HIT_US * len(keys) + reader.decode_us((reader.primary_id,), len(keys))
             if isinstance(root, And):
-                cost_us += len(keys) * filter_row_us(reader, filter_) + estimate_analysis_us(reader, filter_)
+                cost_us += len(keys) * filter_row_us(reader, filter_)
+                cost_us += estimate_analysis_us(reader, filter_, len(keys))
                 cost_us += reader.decode_us(tuple(filter_.field_ids), len(keys))
             call: Callable[[], Rows] = partial(_look_up_keys, reader, filter_)
         elif prefix is not None and prefix.row_count > row_count:  # A later read has extended it.
@@ -160,7 +161,7 @@ class Selection(msgspec.Struct):
                 # A scan can take short steps.
                 return (yield from self._scan(reader, filter_, None, budget, lookups, predicate_count=len(predicates)))
             if listing.tested:
-                cost_us += estimate_analysis_us(reader, filter_)
+                cost_us += estimate_analysis_us(reader, filter_, listing.row_estimate)
             call = listing.run
         rows: Rows = call() if budget.covers(cost_us) else (yield cost_us, call)
         return RowMask.of_rows(rows, row_count), cost_us

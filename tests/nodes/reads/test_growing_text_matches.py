@@ -12,6 +12,7 @@ from elanus.nodes.streaming.shard_reader import count_reads
 from elanus.search.plan import drivers
 from elanus.testing.harness.standalone import World
 from elanus.text.positions import Occurrences
+from elanus.text.token_cache import AnalyzedTextCache
 from tests.nodes.node_calls import run
 from tests.nodes.reads.test_bm25 import ID, TEXT, VALUE, TextClient
 
@@ -37,6 +38,7 @@ async def insert(client: TextClient, keys: range) -> None:
         (f"not {MATCH} or value < 0", {}),
         ("phrase_match(text, 'b')", {}),
         (f"id in [1, 2, 3] and {MATCH}", {}),
+        ("id == 1 and phrase_match(text, 'b')", {}),
         (f"value == 1 and {MATCH}", {}),
     ],
 )
@@ -76,5 +78,16 @@ def test_a_match_of_analyzed_rows_needs_no_thread() -> None:
         _, awaited_count = count_reads()
         assert await client.ids("text_match(text, 'c')") == []
         assert count_reads()[1] == awaited_count
+
+    run(scenario)
+
+
+def test_a_phrase_match_of_one_row_does_not_search_the_cache_of_all() -> None:
+    async def scenario(world: World) -> None:
+        client = await create(world)
+        await insert(client, range(200))
+        await client.ids(MATCH)
+        with patch.object(AnalyzedTextCache, "passing", side_effect=AssertionError("all rows were matched")):
+            assert await client.ids("id == 1 and phrase_match(text, 'b')") == [1]
 
     run(scenario)

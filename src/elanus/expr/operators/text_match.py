@@ -9,12 +9,15 @@ import numpy as np
 from elanus.expr.binding.bound_tree import MatchText
 from elanus.expr.column_source import Scope, ShredCache, Source, find_cache
 from elanus.model.columns import Column, Mask
+from elanus.text.matching import TermMatch
 from elanus.text.matching import passing as test_texts
 from elanus.text.positions import Occurrences
 from elanus.text.token_cache import AnalyzedTextCache
 
 FEW_SHARE: Final = 64
-"""If at most one row in this many is needed, and the cache lacks some rows, just those needed are analyzed."""
+"""If at most one row in this many is needed, just those rows are analyzed, unless the match `is_quick`."""
+QUICK_ROWS_MAX: Final = 400_000
+"""The most rows, counted once for each term, whose match in the cache is quick."""
 
 
 @runtime_checkable
@@ -44,13 +47,19 @@ def count_unanalyzed_rows(leaf: MatchText, source: Source) -> int:
     return max(0, first + source.row_count - cached_count)
 
 
+def is_quick(leaf: MatchText, source: Source) -> bool:
+    """Return whether the source's cache answers the match for all rows in about a millisecond, without any analysis."""
+    if not isinstance(leaf.test, TermMatch) or len(leaf.test.terms) * source.row_count > QUICK_ROWS_MAX:
+        return False
+    return not count_unanalyzed_rows(leaf, source)
+
+
 def matching_rows(leaf: MatchText, scope: Scope) -> Mask:
     """Return the rows of the scope whose text matches. The result is meaningless where the field is NULL."""
     source, rows, field_id = scope.source, scope.rows, leaf.operand.field_id
     cache, first = find_cache(source)
-    is_cached = not count_unanalyzed_rows(leaf, source)
     is_few = rows is not None and len(rows) * FEW_SHARE <= source.row_count
-    if cache is None or (is_few and not is_cached):
+    if cache is None or (is_few and not is_quick(leaf, source)):
         return test_texts(leaf.test, Occurrences.of(leaf.analyzer.tokens(scope.column(field_id).values)))
     column = getattr(source, "whole_column", source.column)(field_id)
     cached = cache.get_or_create(_key_of(leaf), AnalyzedTextCache)

@@ -24,10 +24,10 @@ class HeldCandidates(msgspec.Struct):
     cache, so converting each result after its own walk costs several times as much as converting all in a row.
     """
 
-    nearest: dict[int, tuple[Source, BestRows]] = {}
     exact: dict[int, Candidates] = {}
     estimates: dict[int, tuple[Source, EstimatedRows]] = {}
     count: int = 0
+    nearest: dict[int, tuple[Source, BestRows]] = {}
 
     def __bool__(self) -> bool:
         return bool(self.nearest or self.exact or self.estimates)

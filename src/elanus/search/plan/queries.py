@@ -372,7 +372,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
                 field_ids = (self.readers[0].primary_id, TIMESTAMP_ID)
                 cost_us += len(self.readers) * (VISIT_US + cost_us + first.decode_us(field_ids, count))
                 cost_us += count * filter_row_us(first, self.filter)
-                cost_us += sum(estimate_analysis_us(reader, self.filter) for reader in self.readers)
+                cost_us += sum(estimate_analysis_us(reader, self.filter, count) for reader in self.readers)
             is_newest: Mask = yield cost_us, partial(self._are_newest, chosen, is_complete)
             rows = is_newest.nonzero()[0]
             if is_complete or len(rows) >= limit:

@@ -68,5 +68,5 @@ def copy_to_heap(data: memoryview) -> memoryview:
 
 
 def join_buffers(parts: Sequence[memoryview]) -> memoryview:
-    """Concatenate one or more contiguous buffers. Unlike `bytes.join`, it releases the GIL."""
+    """Concatenate one or more contiguous buffers. Unlike joining bytes, it releases the GIL."""
     return np.concatenate([np.frombuffer(part, np.uint8) for part in parts]).data.toreadonly()

@@ -301,7 +301,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def merge(self) -> Steps[None]:
         vector = self.vector
         held = self._held
-        held.locate(self._searcher)
+        if len(held.nearest) == 1:  # Its rows may be the hits.
+            held.locate(self._searcher)
         timestamp = self.visibility.timestamp
         if self._groups is not None and self._groups.sources:
             with stage("reduce", parts=len(self._groups.sources)):
@@ -309,7 +310,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         elif self._has_final_candidates():
             hits = _as_hits(held.exact.popitem()[1])
         elif held or self.parts:
-            with stage("reduce", parts=len(held.exact) + len(held.estimates) + len(self.parts)):
+            with stage("reduce", parts=sum(map(len, (held.nearest, held.exact, held.estimates, self.parts)))):
                 parts = self.take_parts() if self.parts else []
                 if held:
                     parts.append((yield from self._collect()))

@@ -20,6 +20,7 @@ import pyarrow as pa
 from elanus.base.chunked_numpy import distinct, repeat_in_chunks
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Random
+from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.telemetry.profile import Span, stage
 from elanus.base.thresholds import DEFAULT_THRESHOLDS
 from elanus.expr.binding.bound_tree import (
@@ -40,7 +41,7 @@ from elanus.expr.column_source import PlannedLookups, Scope, Source
 from elanus.expr.execution.index_lookup import INDEXED, Lookup, lookup_of, run_lookup, scan_leaf
 from elanus.expr.execution.predicates import Truth, count_unparsed_rows
 from elanus.expr.execution.struct_elements import ElementSource, satisfies_quantifier
-from elanus.expr.operators.text_match import is_quick
+from elanus.expr.operators.text_match import count_unanalyzed_rows, is_quick
 from elanus.model.columns import Mask, Rows
 
 _CHEAP: Final = 2
@@ -52,6 +53,11 @@ LISTED_COST: Final = 16
 """Cost of sorting or fetching one listed row, in numeric comparisons."""
 _SHREDDED_SHARE: Final = 0.2
 """The share of a JSON predicate's cost that remains once its path is cached: that of a string column."""
+ANALYSIS_COST_MIN: Final = 1001 * INLINE_US_MAX
+"""The least cost of a text match that is not quick, in numeric comparisons of a nanosecond.
+
+It is too much for the event loop, because even one new text may have to wait for another thread's analysis.
+"""
 _TERM_LOOKUP_COST: Final = 30_000
 _TERM_ROW_COST: Final = 4
 """The cost of finding one term among analyzed texts, and of marking its rows, in numeric comparisons."""
@@ -109,11 +115,18 @@ def estimate_mask_cost(tree: Tree, scope: Scope, decode_cost: DecodeCost) -> flo
     if lookup is not None:
         return lookup.cost
     leaf = tree.leaf if isinstance(tree, Not) else tree
-    if isinstance(leaf, MatchText) and is_quick(leaf, scope.source):
-        return len(leaf.test.terms) * (_TERM_LOOKUP_COST + _TERM_ROW_COST * scope.count)
+    if isinstance(leaf, MatchText):
+        return _estimate_match_cost(leaf, scope, decode_cost)
     read_count = count_unparsed_rows(leaf, scope)
     scan_cost = cost(tree) * (read_count + _SHREDDED_SHARE * max(0, scope.count - read_count))
     return scan_cost + (_decoding(tree, read_count, decode_cost) if read_count else 0.0)
+
+
+def _estimate_match_cost(leaf: MatchText, scope: Scope, decode_cost: DecodeCost) -> float:
+    if is_quick(leaf, scope.source):
+        return len(leaf.test.terms) * (_TERM_LOOKUP_COST + _TERM_ROW_COST * scope.count)
+    row_count = max(scope.count, count_unanalyzed_rows(leaf, scope.source))
+    return ANALYSIS_COST_MIN + cost(leaf) * row_count + _decoding(leaf, row_count, decode_cost)
 
 
 def _decoding(tree: Tree, row_count: int, decode_cost: DecodeCost) -> float:

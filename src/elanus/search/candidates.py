@@ -230,18 +230,13 @@ def find_open_queries(found: Sequence[Candidates], hits: Hits, k: int, larger_is
     if not frontiers:
         return {}
     stacked = np.array(list(frontiers.values()))  # (candidates, q)
-    cutoffs = _find_cutoffs(hits, k, larger_is_better)
+    if len(hits.scores) == k * len(hits.counts):
+        cutoffs = hits.scores[k - 1 :: k]
+    else:
+        is_full = hits.counts == k
+        cutoffs = np.full(len(is_full), -_WORST if larger_is_better else _WORST)
+        cutoffs[is_full] = hits.scores[hits.counts.cumsum()[is_full] - 1]
     is_open = stacked >= cutoffs if larger_is_better else stacked <= cutoffs
     if not np.count_nonzero(is_open):
         return {}
     return {number: line.nonzero()[0] for number, line in zip(frontiers, is_open, strict=True) if line.any()}
-
-
-def _find_cutoffs(hits: Hits, k: int, larger_is_better: bool) -> Floats:
-    """Return the score of each query's k-th hit, or the worst possible one if it has fewer."""
-    if len(hits.scores) == k * len(hits.counts):
-        return hits.scores[k - 1 :: k]
-    is_full = hits.counts == k
-    cutoffs = np.full(len(is_full), -_WORST if larger_is_better else _WORST)
-    cutoffs[is_full] = hits.scores[hits.counts.cumsum()[is_full] - 1]
-    return cutoffs

@@ -18,7 +18,7 @@ from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.expr import Filter, Source, element_mask, evaluate
 from elanus.expr.binding.bound_tree import And, MatchText, Not, Or, Tree, cost, operands
 from elanus.expr.column_source import PlannedLookups, Scope
-from elanus.expr.evaluate import LISTED_SHARE, estimate_mask_cost
+from elanus.expr.evaluate import ANALYSIS_COST_MIN, LISTED_SHARE, estimate_mask_cost
 from elanus.expr.operators.text_match import FEW_SHARE, count_unanalyzed_rows, is_quick
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows
@@ -159,20 +159,17 @@ class UncachedMask(NamedTuple):
         if filter_.root is None:
             return 0.0
         decode_cost = partial(estimate_decoding, self.reader, filter_.root)
-        mask_cost = estimate_mask_cost(filter_.root, Scope(self.source, None, None, self.lookups), decode_cost)
-        return max(COMPARISON_US * mask_cost, estimate_analysis_us(self.reader, filter_, self.reader.row_count))
+        return COMPARISON_US * estimate_mask_cost(
+            filter_.root, Scope(self.source, None, None, self.lookups), decode_cost
+        )
 
 
 def estimate_analysis_us(reader: SegmentReader, filter_: Filter, row_count: int) -> float:
-    """Estimate the microseconds that analyzing a growing segment's texts adds to testing `row_count` of its rows.
-
-    Unless all text matches are quick, the result is too much for the event loop: even one new text may have to wait for
-    another thread's analysis.
-    """
+    """Estimate the microseconds that analyzing a growing segment's texts adds to testing `row_count` of its rows."""
     if filter_.root is None or not isinstance(reader, GrowingReader):
         return 0.0
     leaves = [leaf for leaf in _find_text_matches(filter_.root) if not is_quick(leaf, reader)]
-    cost_us = INLINE_US_MAX + 1 if leaves else 0.0
+    cost_us = COMPARISON_US * ANALYSIS_COST_MIN if leaves else 0.0
     if row_count * FEW_SHARE > reader.row_count:  # The cache is extended.
         for leaf in leaves:
             row_us = COMPARISON_US * cost(leaf) + _excess_us(reader, leaf.operand.field_id)

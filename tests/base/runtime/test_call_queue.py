@@ -173,11 +173,6 @@ def play(scenario: Callable[[Server], Any]) -> None:
     asyncio.run(scenario(Server()))
 
 
-async def pass_turn() -> None:
-    for _ in range(call_queue.TURN_ITERATIONS):
-        await asyncio.sleep(0)
-
-
 @pytest.mark.parametrize("read_s", [0.0005, 0.005, 0.05])
 def test_shared_read_does_not_shorten_turns_and_is_charged(read_s: float) -> None:
     """A read's cost is fixed, so a search that runs alone pays all of it."""
@@ -233,7 +228,8 @@ def test_call_of_many_steps_waits_for_few_turns() -> None:
 def test_caller_who_is_alone_waits_for_nothing_after_a_crowd() -> None:
     async def scenario(server: Server) -> None:
         await asyncio.gather(*(server.call("", number, number, 0.0001) for number in range(16)))
-        await pass_turn()
+        for _ in range(call_queue.TURN_ITERATIONS):
+            await asyncio.sleep(0)
         alone = server.call("", 0, "alone", 0.0001)
         await asyncio.sleep(0)
         assert alone.done()
@@ -277,7 +273,7 @@ def test_overloaded_flow_starts_its_newest_reads_and_keeps_the_order_of_its_writ
 
         async def read(sent_s: float) -> None:
             waits_s.append(server.now_s - sent_s)
-            server.now_s += TURN_S / call_queue.TURN_CALLS_MIN
+            server.now_s += TURN_S
 
         async def call(timeout_s: float, start: Any, argument: Any) -> None:
             await server.queue.run(Ticket(("", ""), ("", 0), server.now_s + timeout_s), start, argument)
@@ -285,14 +281,14 @@ def test_overloaded_flow_starts_its_newest_reads_and_keeps_the_order_of_its_writ
         async def write(number: int) -> None:
             writes.append(number)
 
-        for number in range(200):  # Each turn has time for two reads, and gets six.
-            tasks += [asyncio.create_task(call(0.1, read, server.now_s)) for _ in range(6)]
+        for number in range(200):  # Each turn has time for one read, and gets three.
+            tasks += [asyncio.create_task(call(0.1, read, server.now_s)) for _ in range(3)]
             if number % 10 == 0:
                 tasks.append(asyncio.create_task(call(inf, write, number)))
-            await pass_turn()
-        steady_waits_s = waits_s[200:]
+            await asyncio.sleep(0)
+        steady_waits_s = waits_s[100:]
         await asyncio.gather(*tasks, return_exceptions=True)
-        assert max(waits_s[:200]) > 0.05, "reads start in their order until one is refused"
+        assert max(waits_s[:100]) > 0.05, "reads start in their order until one is refused"
         assert steady_waits_s and max(steady_waits_s) < 0.03, "in their order they would wait for 0.06 s"
         assert writes == list(range(0, 200, 10))
 
@@ -312,7 +308,7 @@ def test_read_with_a_long_timeout_holds_up_no_write_of_an_overloaded_flow() -> N
             timeouts_s = (0.1, 0.1, 0.1 if number % 5 else 30)
             tasks += [server.call("ada", 0, number, TURN_S, timeout_s=timeout_s) for timeout_s in timeouts_s]
             tasks.append(asyncio.create_task(call(server.now_s)))
-            await pass_turn()
+            await asyncio.sleep(0)
         await asyncio.gather(*tasks, return_exceptions=True)
         assert len(waits_s) == 600 and max(waits_s) < 0.3
 

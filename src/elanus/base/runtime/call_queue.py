@@ -7,7 +7,7 @@ request that it has read, in order, whether or not its client still waits. Rules
    or the first would get a WAL append of its own. Any other call waits, where a cancellation reaches it.
 2. A *turn* starts calls for an estimated `TURN_S`, in the order of `fair_queue`. A read that merged searches share does
    not count, or costlier searches would be merged less and so cost still more. A turn only starts the calls: one that
-   then waits for something holds up no other. Turns are `TURN_ITERATIONS` apart.
+   then waits for something holds up no other. The next follows in the next iteration, or after `TURN_ITERATIONS`.
 3. A read that has waited for most of its remaining time is *late*. It is refused if a call waits that will not be late
    even at this read's deadline: calls keep coming, and those that start need time to finish. Otherwise it is part of a
    burst, and runs unless it has expired. It never costs its flow's other calls their place in the round.
@@ -24,7 +24,7 @@ from __future__ import annotations
 import asyncio
 import types
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from itertools import count
@@ -46,12 +46,14 @@ Charge = tuple[Flow[Any], float]
 
 TURN_S: Final = 0.003
 """A longer turn merges more searches, but other accounts and writes wait for its end."""
-TURN_CALLS_MIN: Final = 2
-"""However costly they seem, since only searches that start together find out that they can be merged."""
+PROBE_TURNS: Final = 8
+"""One turn in so many starts two calls however costly they seem, since only searches that start together merge."""
+CROWD_CALLS_MIN: Final = 4
 TURN_ITERATIONS: Final = 5
-"""The loop iterations from one turn to the next, in which merged searches start, read and reply.
+"""After a turn with so many calls of one account, the loop iterations in which they merge, read and reply.
 
-A write takes a dozen iterations, and would wait for a turn in each if each had one. An idle one costs microseconds.
+Such a turn may be long. A write takes a dozen iterations, and would wait for a turn in each if each had one. After
+fewer calls, which are costly ones, the iterations would be long too, and other accounts would wait for them.
 """
 WAITING_SHARE_MAX: Final = 0.6
 """The part of its remaining time after which a read in one queue is late."""
@@ -268,6 +270,7 @@ class CallQueue:
         self._turn_loop: asyncio.AbstractEventLoop | None = None
         """The event loop on which a turn is scheduled."""
         self._writes_start_until_s = -inf
+        self._turn_count = 0
         self._queued_bytes = 0
         self._bytes_by_connection = Counter[ConnectionKey]()
 
@@ -348,20 +351,29 @@ class CallQueue:
         if not lane.waiters.length:
             self._turn_loop = None
             return
+        self._turn_count += 1
+        is_probe = self._turn_count % PROBE_TURNS == 0
         left_s = TURN_S
         tickets: list[Ticket] = []
         try:
-            while lane.waiters.length and (left_s > 0 or 0 < len(tickets) < TURN_CALLS_MIN):
+            while lane.waiters.length and (left_s > 0 or (is_probe and len(tickets) == 1)):
                 ticket, cost_s = lane.start_next()
                 left_s -= cost_s
                 if ticket is not None:
                     tickets.append(ticket)
         finally:  # A waiter's exception must not stop the queue.
-            self._await_turn(loop, TURN_ITERATIONS)
-        if len(tickets) > 1:
-            counts = Counter(ticket.account for ticket in tickets)
-            for ticket in tickets:
-                ticket.has_company = counts[ticket.account] > 1
+            is_crowded = _note_company(tickets) >= CROWD_CALLS_MIN
+            self._await_turn(loop, TURN_ITERATIONS if is_crowded else 1)
+
+
+def _note_company(tickets: Sequence[Ticket]) -> int:
+    """Set `has_company` for the calls of one turn, and return the most that one account has among them."""
+    if len(tickets) <= 1:
+        return len(tickets)
+    counts = Counter(ticket.account for ticket in tickets)
+    for ticket in tickets:
+        ticket.has_company = counts[ticket.account] > 1
+    return max(counts.values())
 
 
 class ThreadQueue:

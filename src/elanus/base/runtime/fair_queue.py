@@ -57,7 +57,9 @@ class Flow(_Share, Generic[T]):
         `shared_s` is its part of work that several items did together. It is charged, but left out of the estimate.
         """
         cost_s = max(used_s or 0.0, COST_MIN_S)
-        if used_s is not None:
+        if shared_s:  # The estimate may still be that of an item that did all the work alone.
+            self.cost_s = cost_s
+        elif used_s is not None:
             self.cost_s += SMOOTHING * (cost_s - self.cost_s)
         self.used_s += cost_s + shared_s
         self.account.used_s += cost_s + shared_s

@@ -20,7 +20,7 @@ class HeldCandidates(msgspec.Struct):
     `exact` has the candidates with exact scores. `estimates` has those whose scores come from quantized vectors, and
     must still be recomputed. `count` is the total number of candidates, which the caller keeps up to date.
 
-    `nearest` has results that `locate` has yet to move to `exact`. A walk pushes NumPy's code out of the processor's
+    `nearest` has exact results that `take` has yet to convert. A walk pushes NumPy's code out of the processor's
     cache, so converting each result after its own walk costs several times as much as converting all in a row.
     """
 
@@ -32,19 +32,14 @@ class HeldCandidates(msgspec.Struct):
     def __bool__(self) -> bool:
         return bool(self.nearest or self.exact or self.estimates)
 
-    def locate(self, searcher: SourceSearcher) -> None:
-        """Convert the results in `nearest` to candidates."""
-        while self.nearest:
-            position, (source, nearest) = self.nearest.popitem()
-            may_repeat_keys = searcher.readers[position].may_repeat_keys
-            self.exact[position] = locate_nearest(source, nearest, may_repeat_keys, searcher.vector.k)
-
     def take(self, searcher: SourceSearcher) -> Steps[list[Candidates]]:
         """Remove and return all candidates: one item per segment with exact scores, then one for all other segments.
 
         That last item is the result of rescoring the candidates with estimated scores together.
         """
-        self.locate(searcher)
+        for position, (source, nearest) in self.nearest.items():
+            may_repeat_keys = searcher.readers[position].may_repeat_keys
+            self.exact[position] = locate_nearest(source, nearest, may_repeat_keys, searcher.vector.k)
         candidates = list(map(self.exact.__getitem__, sorted(self.exact)))
         estimates = list(map(self.estimates.__getitem__, sorted(self.estimates)))
         self.clear()

@@ -31,7 +31,7 @@ from elanus.model.read_shape import check_plan
 from elanus.model.reads import Grouping, Hits, QueryResult, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
-from elanus.search.candidates import Candidates, Source
+from elanus.search.candidates import Candidates, Source, locate_nearest
 from elanus.search.cutoffs import Cutoffs
 from elanus.search.fulltext.bm25_stats import apply_idf
 from elanus.search.grouping.keys import row_groups_us, rows_among
@@ -201,7 +201,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         may_repeat_keys = self.readers[source.position].may_repeat_keys
         if self._cutoffs is not None and not self._cutoffs.admit(nearest, may_repeat_keys):
             return False
-        self._held.nearest[source.position] = source, nearest
+        if self._held.exact:
+            self._held.nearest[source.position] = source, nearest
+        else:  # The first segment's rows may be the hits.
+            self._held.exact[source.position] = locate_nearest(source, nearest, may_repeat_keys, self.vector.k)
         return True
 
     def _hold_for_groups(
@@ -301,8 +304,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def merge(self) -> Steps[None]:
         vector = self.vector
         held = self._held
-        if len(held.nearest) == 1:  # Its rows may be the hits.
-            held.locate(self._searcher)
         timestamp = self.visibility.timestamp
         if self._groups is not None and self._groups.sources:
             with stage("reduce", parts=len(self._groups.sources)):
@@ -333,7 +334,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         They are if all come from one segment that repeats no primary key and cannot hold further hits.
         """
         exact = self._held.exact
-        if len(exact) != 1 or self.parts or self._held.estimates:
+        if len(exact) != 1 or self.parts or self._held.estimates or self._held.nearest:
             return False
         ((position, candidates),) = exact.items()
         return candidates.frontier is None and not self.readers[position].may_repeat_keys

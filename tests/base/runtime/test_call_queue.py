@@ -225,13 +225,17 @@ def test_call_of_many_steps_waits_for_few_turns() -> None:
     play(scenario)
 
 
-def test_caller_who_is_alone_waits_for_nothing_after_a_crowd() -> None:
+@pytest.mark.parametrize(("pause_s", "iteration_count"), [(0, 3), (call_queue.CROWD_S, 1)])
+def test_caller_who_is_alone_waits_for_no_batch_after_a_crowd(pause_s: float, iteration_count: int) -> None:
     async def scenario(server: Server) -> None:
         await asyncio.gather(*(server.call("", number, number, 0.0001) for number in range(16)))
         for _ in range(call_queue.TURN_ITERATIONS):
             await asyncio.sleep(0)
+        server.now_s += pause_s
         alone = server.call("", 0, "alone", 0.0001)
-        await asyncio.sleep(0)
+        for _ in range(iteration_count):
+            assert not alone.done()
+            await asyncio.sleep(0)
         assert alone.done()
 
     play(scenario)

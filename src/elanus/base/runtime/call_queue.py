@@ -4,7 +4,8 @@ The loop runs everything that is ready before it reads a socket or looks at a ti
 request that it has read, in order, whether or not its client still waits. Rules:
 
 1. The first call of a loop iteration starts at once if nothing waits. So do the writes that follow it within `TURN_S`,
-   or the first would get a WAL append of its own. Any other call waits, where a cancellation reaches it.
+   or the first would get a WAL append of its own. Any other call waits, where a cancellation reaches it. For
+   `CROWD_S` after a crowded turn, so does the first read, for one iteration.
 2. A *turn* starts calls for an estimated `TURN_S`, in the order of `fair_queue`. A read that merged searches share does
    not count, or costlier searches would be merged less and so cost still more. A turn only starts the calls: one that
    then waits for something holds up no other. The next follows in the next iteration, or after `TURN_ITERATIONS`.
@@ -55,6 +56,8 @@ TURN_ITERATIONS: Final = 5
 Such a turn may be long. A write takes a dozen iterations, and would wait for a turn in each if each had one. After
 fewer calls, which are costly ones, the iterations would be long too, and other accounts would wait for them.
 """
+CROWD_S: Final = 0.05
+"""For so long after such a turn, its callers return, and the first would pay for a read of its own (rule 1)."""
 WAITING_SHARE_MAX: Final = 0.6
 """The part of its remaining time after which a read in one queue is late."""
 NEWEST_FIRST_S: Final = 1.0
@@ -270,6 +273,7 @@ class CallQueue:
         self._turn_loop: asyncio.AbstractEventLoop | None = None
         """The event loop on which a turn is scheduled."""
         self._writes_start_until_s = -inf
+        self._crowded_until_s = -inf
         self._turn_count = 0
         self._queued_bytes = 0
         self._bytes_by_connection = Counter[ConnectionKey]()
@@ -287,8 +291,11 @@ class CallQueue:
         CURRENT_TICKET.set(ticket)
         loop = asyncio.get_running_loop()
         if self._turn_loop is not loop:
-            self._turn_loop, self._writes_start_until_s = loop, self._now_s() + TURN_S
+            now_s = self._now_s()
+            self._turn_loop, self._writes_start_until_s = loop, now_s + TURN_S
             loop.call_soon(self._take_turn, loop)
+            if not ticket.is_write and now_s < self._crowded_until_s:
+                return self._run_in_turn(ticket, start, arguments)
         elif not ticket.is_write or self._now_s() >= self._writes_start_until_s:
             return self._run_in_turn(ticket, start, arguments)
         return start(*arguments)
@@ -363,6 +370,8 @@ class CallQueue:
                     tickets.append(ticket)
         finally:  # A waiter's exception must not stop the queue.
             is_crowded = _note_company(tickets) >= CROWD_CALLS_MIN
+            if is_crowded:
+                self._crowded_until_s = self._now_s() + CROWD_S
             self._await_turn(loop, TURN_ITERATIONS if is_crowded else 1)
 
 

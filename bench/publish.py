@@ -1,13 +1,15 @@
 """Measures the figures of the benchmark pages, the charts and the README's table: `make bench-docs` (as root; hours).
 
-A page is both the plan and the progress. A block from `<!-- python -m COMMAND -->` to `<!-- end BUILD -->` holds the
-tables that the command printed on that build. Blocks of the current build are skipped, so an interrupted run resumes.
+A page is both the plan and the progress. A block from `<!-- python -m COMMAND -->` to `<!-- end BUILD -->` holds
+`excerpts` of the tables that the command printed on that build. Blocks of the current build are skipped, so an
+interrupted run resumes.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import platform
 import re
 import subprocess
 import sys
@@ -19,8 +21,9 @@ import psutil  # type: ignore[import-untyped]
 
 import elanus
 from bench import summary
+from bench.excerpts import cut_excerpts
 from bench.support.environment import ROOT, compile_kernel
-from bench.support.results import GOAL_MISSED, find_tables, without_goals
+from bench.support.results import GOAL_MISSED, find_tables
 
 DIRECTORY: Final = ROOT / "docs" / "reference" / "benchmarks"
 PAGES: Final = sorted(DIRECTORY.glob("*.md"))
@@ -51,7 +54,7 @@ def wait_idle() -> None:
 
 
 def measure(command: str) -> list[str]:
-    """Run a benchmark, and return its tables without their goals, or none if it failed."""
+    """Run a benchmark, and return the excerpts of its tables, or none if it failed."""
     print(f"\nbench: python -m {command}", flush=True)
     lines = []
     with subprocess.Popen([sys.executable, "-m", *command.split()], cwd=ROOT, stdout=subprocess.PIPE, text=True) as run:
@@ -60,7 +63,7 @@ def measure(command: str) -> list[str]:
             lines.append(line)
     if run.returncode not in (0, GOAL_MISSED):
         return []
-    return [without_goals(table) for table in find_tables("".join(lines))]
+    return cut_excerpts(command, find_tables("".join(lines)))
 
 
 def write_block(page: Path, name: str, text: str, build: str = "") -> None:
@@ -80,7 +83,7 @@ def update_blocks(page: Path, build: str, selection: str = "") -> list[str]:
         if measured != build and re.search(selection, command):
             wait_idle()
             if tables := measure(command):
-                caption = f"`python -m {command}`, on Elanus {describe_version()} with {os.cpu_count()} cores:"
+                caption = f"`python -m {command}`, on Elanus {describe_version()} with {describe_processor()}:"
                 write_block(page, f"python -m {command}", "\n\n".join((caption, *tables)), build)
             else:
                 failed.append(command)
@@ -96,6 +99,13 @@ def read_sections(*pages: Path) -> dict[str, str]:
 def describe_version() -> str:
     is_unreleased = "\n## Unreleased" in CHANGELOG.read_text(encoding="utf-8")
     return f"after {elanus.__version__}" if is_unreleased else elanus.__version__
+
+
+def describe_processor() -> str:
+    """Return the number of cores and the processor's model, as in "2 cores of an AMD EPYC"."""
+    model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
+    name = platform.machine() if model is None else re.sub(r"\((R|TM)\)| Processor| CPU", "", model[1])
+    return f"{os.cpu_count()} cores of an {name}"
 
 
 def main() -> None:

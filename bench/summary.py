@@ -41,7 +41,6 @@ MILLION_HEADLINES: Final = (
     Headline("Top 10", _MILLION, "Top 10, ms (recall)"),
     Headline("Top 10 with a filter", _MILLION, "Top 10 of 10 %, ms (recall)"),
     Headline("Memory without a limit, MiB", _MILLION, "Memory, MiB", noise_factor=MEMORY_NOISE_FACTOR),
-    Headline("Top 10 in 1 GB of memory", _MILLION, "Top 10 in 1 GB, ms (recall)"),
     Headline("Load and index, s", _MILLION, "Load and index, s"),
 )
 RAG_HEADLINES: Final = (
@@ -51,19 +50,19 @@ RAG_HEADLINES: Final = (
     Headline("Top 10 at rest, within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
     Headline("Look up one chunk at rest, by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
 )
-_INGESTION: Final = _DOCUMENTS._replace(section="Ingestion")
-_SATURATION: Final = _DOCUMENTS._replace(section="Saturation")
 README_GROUPS: Final = {
     "A million vectors": MILLION_HEADLINES,
-    "300,000 vectors, while 640 rows are written a second": (
-        Headline("Searches a second: 16 callers, top 10", _INGESTION, "Searches a second under writes"),
+    "100,000 document chunks, at rest": (
+        Headline("Top 10", _DOCUMENTS, "top 10"),
+        Headline("Top 10 within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
+        Headline("Look up one chunk by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
     ),
-    "100,000 document chunks": RAG_HEADLINES,
-    "20,000 document chunks": (
-        Headline("Searches a second: 32 callers, top 100", _SATURATION, "The capacity, searches/s"),
+    "The same, at 20 searches and 6 writes a second": (
+        Headline("Top 10", _LIVE, "top 10"),
+        Headline("Its 99th percentile", _LIVE, "top 10", 1),
     ),
 }
-"""Their tables name the same three servers alike."""
+"""Each group is one run, and all three name the servers alike."""
 CHARTS: Final = {
     "million-peers": MILLION_HEADLINES,
     "rag": RAG_HEADLINES,
@@ -121,17 +120,12 @@ def read_figures(headline: Headline, section: str) -> dict[str, str]:
 
 
 def compare(headline: Headline, section: str) -> Comparison:
-    """Compare by the median of paired rounds if the section has it. A difference within the quartiles is level."""
+    """Compare with the best peer. A difference within the noise between runs is level."""
     ours = headline.columns.ours
     values = {name: float(figure.replace(",", "")) for name, figure in read_figures(headline, section).items()}
     peer = min((name for name in values if name.startswith(headline.columns.peers)), key=values.__getitem__)
-    call = re.escape(headline.row.rpartition(", ")[0])
-    if paired := re.search(rf"^\| {ours}: {call} \| (\S+) \((\S+) to (\S+)\) {re.escape(peer)} ", section, re.M):
-        ratio, low, high = map(float, paired.groups())
-    else:
-        ratio = values[ours] / values[peer]
-        low, high = ratio / headline.noise_factor, ratio * headline.noise_factor
-    is_level = low <= 1 <= high or round(ratio, 1) == 1
+    ratio = values[ours] / values[peer]
+    is_level = 1 / headline.noise_factor <= ratio <= headline.noise_factor
     short_name = "pgvector" if "pgvector" in peer else peer
     return Comparison(headline.title, short_name, ratio, is_level)
 

@@ -21,7 +21,6 @@ class Peer:
     module: ClassVar[str]
     workloads: ClassVar[Workloads]
     widths: ClassVar[tuple[int, ...]] = (0,)
-    call_ms_min: ClassVar[float] = 0.0
 
     def __init__(self) -> None:
         self.library = import_module(self.module)
@@ -49,7 +48,6 @@ class Qdrant(Peer):
     module = "qdrant_edge"
     workloads = VECTOR_STORE_READS
     widths = (32, 64, 128, 256, 512, 1024, 2048, 4096)
-    call_ms_min = 0.5
 
     def fill(self, corpus: Corpus, directory: Path) -> None:
         edge = self.library
@@ -162,7 +160,6 @@ class Tantivy(Peer):
 
     module = "tantivy"
     workloads = FULL_TEXT_READS
-    call_ms_min = 0.5
 
     def fill(self, corpus: Corpus, directory: Path) -> None:
         builder = self.library.SchemaBuilder()

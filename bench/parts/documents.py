@@ -153,7 +153,7 @@ def compare_with_peers(
                     peer.width = width
                     if (cost := measure_warm(peer, corpus, name)).has_recall:
                         break
-                ratios[name] = costs[name].cpu_ms / max(cost.cpu_ms, peer.call_ms_min)
+                ratios[name] = costs[name].cpu_ms / cost.cpu_ms
                 print_row(name, costs[name], peer.module, cost, f"{ratios[name]:.1f}", RATIO_GOALS.get(name, ""))
     figures = [
         Figure(name, ratios[name], goal, is_call_ratio=True) for name, goal in RATIO_GOALS.items() if name in ratios

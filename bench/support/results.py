@@ -9,7 +9,7 @@ from typing import Final
 GOAL_MISSED: Final = 3
 """The exit code of a run whose figures are valid but miss a goal."""
 RUN_TO_RUN_FACTOR: Final = 1.25
-"""How much times vary between runs. It takes the place of the quartiles where a table has none."""
+"""How much times vary between runs."""
 
 
 def format_table(header: Sequence[object], rows: Iterable[Sequence[object]] = ()) -> str:
@@ -36,18 +36,16 @@ def find_tables(text: str) -> list[str]:
     return re.findall(r"^\|.*(?:\n\|.*)*", text, re.MULTILINE)
 
 
-def without_goals(table: str) -> str:
-    """Return a table without its last column if that is "Goal". Goals guide the work, and are no part of the manual."""
-    lines = table.splitlines()
-    if not lines[0].endswith("| Goal |"):
-        return table
-    return "\n".join(line[: line.rindex("|", 0, -1) + 1] for line in lines)
+def split_table(table: str) -> list[list[str]]:
+    """Return the cells of a table's header, and then those of each row."""
+    lines = (line for line in table.splitlines() if not line.startswith("|---"))
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines]
 
 
 def read_row(text: str, label: str) -> dict[str, str]:
     """Return the first row with this label, by column. Raises KeyError."""
     for table in find_tables(text):
-        header, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in table.splitlines())
+        header, *rows = split_table(table)
         for row in rows:
             if row[0] == label:
                 return dict(zip(header[1:], row[1:], strict=True))

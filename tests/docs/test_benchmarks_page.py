@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 from bench import publish, summary
+from bench.excerpts import cut_excerpts
 from bench.support import environment
-from bench.support.results import GOAL_MISSED, read_row
+from bench.support.results import GOAL_MISSED, find_tables, read_row
 
 
 def test_publishing_resumes_and_names_the_version_of_what_it_measured(
@@ -31,22 +32,16 @@ def test_publishing_resumes_and_names_the_version_of_what_it_measured(
         return failed, [read_row(text, "time")["a"] for text in publish.read_sections(page).values()]
 
     assert run(2, "int(sys.argv[1])") == (["part 1"], ["2", "2", "1"])
-    assert page.read_text().count(f"on Elanus {publish.describe_version()} ") == 2
+    assert page.read_text().count(f"on Elanus {publish.describe_version()} with {publish.describe_processor()}:") == 2
     assert run(3, "0") == ([], ["2", "2", "3"])
     assert "Goal" not in page.read_text()
 
 
 @pytest.mark.parametrize(
-    ("ours", "paired", "verdict"),
-    [
-        ("1,200", "", "level"),
-        ("500 (0.99)", "", "2.0× better"),
-        ("1,200", "1.20 (1.10 to 1.30) near", "1.2× worse"),
-        ("1,500", "1.50 (0.90 to 1.70) near", "level"),
-    ],
+    ("ours", "verdict"), [("1,200", "level"), ("500 (0.99)", "2.0× better"), ("1,500", "1.5× worse")]
 )
-def test_a_difference_within_the_noise_is_level(ours: str, paired: str, verdict: str) -> None:
-    section = f"| | we | near | far | unable |\n| get, µs | {ours} | 1,000 | 9,000 | |\n\n| we: get | {paired} |"
+def test_a_difference_within_the_noise_is_level(ours: str, verdict: str) -> None:
+    section = f"| | we | near | far | unable |\n| get, µs | {ours} | 1,000 | 9,000 | |"
     headline = summary.Headline("", summary.Columns("", "we", ("near", "far", "unable")), "get, µs")
     assert summary.compare(headline, section).verdict == verdict
 
@@ -75,3 +70,18 @@ def test_every_table_of_the_page_comes_from_a_command() -> None:
     text = "".join(page.read_text(encoding="utf-8") for page in publish.PAGES)
     assert "|---" not in publish.BLOCK.sub("", text)
     assert all(find_spec(command.split()[0]) for command, _ in publish.BLOCK.findall(text))
+
+
+def test_the_page_has_only_excerpts_and_names_each_processor() -> None:
+    for page in publish.PAGES:
+        for block in publish.BLOCK.finditer(page.read_text(encoding="utf-8")):
+            tables = find_tables(block[0])
+            assert cut_excerpts(block["command"], tables) == tables, block["command"]
+            assert " cores of an " in block[0], block["command"]
+
+
+def test_a_ratio_to_a_library_is_the_quotient_of_the_printed_times() -> None:
+    section = publish.read_sections(*publish.PAGES)["Documents"].partition("### Against libraries")[2]
+    lookup = read_row(section, "query JSON chunk == (Dify)")
+    quotient = float(lookup["Elanus, ms (recall)"]) / float(lookup["Peer, ms (recall)"])
+    assert float(lookup["Ratio"]) == pytest.approx(quotient, rel=0.15)

@@ -5,13 +5,19 @@
 # It also takes Milvus's command, `milvus run standalone`, with its volume /var/lib/milvus.
 FROM python:3.12-slim AS build
 WORKDIR /source
-COPY pyproject.toml README.md LICENSE ./
-COPY src src
+# The dependencies come first, in the versions that the tests use, so that a change of the source reuses their layer.
 # pip compiles the bytecode. Without it, every start on a read-only file system would take three times the CPU.
-# A container's cache is empty at each start, so the graph kernel is compiled into the image too.
+COPY pyproject.toml requirements-dev.lock ./
 ARG EXTRAS=cluster,icu,japanese,kafka,languages,oidc,pinyin,pulsar,stopwords,tracing
-RUN python -m venv /opt/elanus \
-    && /opt/elanus/bin/pip install --no-cache-dir --compile ".[${EXTRAS}]" \
+RUN python -c "import os, tomllib; project = tomllib.load(open('pyproject.toml', 'rb'))['project']; \
+        extras = [project['optional-dependencies'][name] for name in os.environ['EXTRAS'].split(',') if name]; \
+        print(*sum(extras, project['dependencies']), sep='\n')" > requirements.txt \
+    && python -m venv /opt/elanus \
+    && /opt/elanus/bin/pip install --no-cache-dir --compile --constraint requirements-dev.lock --requirement requirements.txt
+COPY README.md LICENSE NOTICE ./
+COPY src src
+# A container's cache is empty at each start, so the kernels are compiled into the image too.
+RUN /opt/elanus/bin/pip install --no-cache-dir --compile --no-deps . \
     && /opt/elanus/bin/python -m elanus.index.native --in-package
 
 FROM python:3.12-slim

@@ -6,6 +6,7 @@ and runs the demo and an embedded store. This uses the newest supported Python o
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -58,6 +59,11 @@ def build(directory: str) -> Path:
     for needed in ("elanus/app/sample/packages.parquet", "elanus/console/static/index.html", "elanus/py.typed"):
         if needed not in names:
             raise SystemExit(f"{wheel.name} lacks {needed}")
+    (metadata,) = (name for name in names if name.endswith(".dist-info/METADATA"))
+    if metadata.replace("METADATA", "licenses/NOTICE") not in names:
+        raise SystemExit(f"{wheel.name} lacks the notice of its data's terms")
+    if links := re.findall(r"\]\((?!https?:)[^)]*\)", zipfile.ZipFile(wheel).read(metadata).decode()):
+        raise SystemExit(f"the description of {wheel.name} has links that a package index cannot resolve: {links}")
     if strays := [name for name in names if not name.startswith(("elanus/", "elanus-"))]:
         raise SystemExit(f"{wheel.name} carries {strays}")
     return wheel

@@ -57,6 +57,14 @@ def test_dockerfile_copies_existing_paths() -> None:
                 assert (ROOT / name).exists(), name
 
 
+def test_dockerfile_installs_pinned_dependencies_before_it_copies_the_source() -> None:
+    before_source = (DEPLOY / "Dockerfile").read_text().replace("\\\n", "").partition("COPY src")[0]
+    assert "--constraint requirements-dev.lock --requirement requirements.txt" in before_source
+    (program,) = re.findall(r'RUN python -c "(.*)" > requirements.txt', before_source)
+    listed = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, env={"EXTRAS": "kafka"}, text=True)
+    assert listed.splitlines() == project()["dependencies"] + project()["optional-dependencies"]["kafka"]
+
+
 def unit_arguments(text: str, instance: str) -> list[str]:
     """Return the arguments of a unit's command. systemd replaces specifiers first, and then variables."""
     (command,) = re.findall(r"^ExecStart=/opt/elanus/bin/elanus (.*)$", text, re.M)

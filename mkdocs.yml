@@ -24,6 +24,7 @@ extra:
 extra_css: [site.css]
 
 plugins: [search]
+hooks: [tools/docs_changelog.py]
 markdown_extensions:
   - tables
   - toc: {permalink: true, toc_depth: 3}
@@ -127,3 +128,4 @@ nav:
       - concepts/durability.md
       - concepts/scaling.md
       - concepts/glossary.md
+  - Changelog: changelog.md

@@ -1,6 +1,6 @@
 """Searches while rows arrive, and how soon a busy server catches up: `make bench PART=ingestion`. Linux only.
 
-The systems run one after another on the same rows. Each section starts Elanus anew, on a copy of one store.
+The systems run one after another on the same rows. Each section starts Elanus on a copy of one store.
 
 writes   16 callers search without pauses, at rest and then beside steady writes, half of which replace a row.
 burst    Another program uses a core, and searches arrive at a third of the capacity. Then many rows are inserted.
@@ -135,10 +135,10 @@ def measure_writes(server: MilvusServer | PostgresServer, rows: Rows, options: a
     return figures | {"Recall@10 afterwards": measure_recall(server, rows)}
 
 
-def describe_size(server: MilvusServer | PostgresServer, rows: Rows, moment: str) -> Figures:
-    figures: Figures = {f"… live rows {moment}": rows.count}
+def describe_size(server: MilvusServer | PostgresServer, rows: Rows, when: str) -> Figures:
+    figures: Figures = {f"… live rows {when}": rows.count}
     if isinstance(server, MilvusServer) and server.is_elanus:
-        figures[f"… sealed segments {moment}"] = server.count_segments()
+        figures[f"… sealed segments {when}"] = server.count_segments()
     return figures
 
 

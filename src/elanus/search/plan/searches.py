@@ -311,7 +311,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         elif self._has_final_candidates():
             hits = _as_hits(held.exact.popitem()[1])
         elif held or self.parts:
-            with stage("reduce", parts=sum(map(len, (held.nearest, held.exact, held.estimates, self.parts)))):
+            part_count = len(held.nearest) + len(held.exact) + len(held.estimates) + len(self.parts)
+            with stage("reduce", parts=part_count):
                 parts = self.take_parts() if self.parts else []
                 if held:
                     parts.append((yield from self._collect()))

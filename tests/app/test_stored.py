@@ -20,7 +20,8 @@ import numpy as np
 import pytest
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 
-from tests.support import services
+from elanus import connect
+from tests.support import pages, services
 from tests.support.servers import LocalServer, elanus
 from tests.support.waiting import wait_until
 from tests.wire.rest.rest_client import RestClient
@@ -234,10 +235,24 @@ def fill_version_8(client: MilvusClient) -> None:
     client.insert("wines", [wine_row(10)])
 
 
+def fill_version_9(client: MilvusClient) -> None:
+    """Add the 1-bit codes of MAX_SIM, a geometry's default index, and a function that applies its prompts."""
+    pages.create(client)
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("text", DataType.VARCHAR, max_length=20)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=384)
+    model = {"provider": "local", "model_name": "all-MiniLM-L6-v2", "search_prompt": "Q: ", "apply_prompts": "true"}
+    schema.add_function(Function("embed", FunctionType.TEXTEMBEDDING, ["text"], ["vector"], params=model))
+    index = client.prepare_index_params("vector", index_type="FLAT", metric_type="COSINE")
+    client.create_collection("prompted", schema=schema, index_params=index)
+    client.insert("prompted", [{"id": 1, "text": "kite"}])
+
+
 def list_cases(*names: str) -> list[object]:
     """Return the test cases of these examples: each store, and in the extended tier its backup and any bucket."""
     others = [f"backup-{name}" for name in names]
-    others += [f"bucket-{name}" for name in names if name in ("4", "5", "6", "7", "8")]
+    others += [f"bucket-{name}" for name in names if name in ("4", "5", "6", "7", "8", "9")]
     return [*names, *(pytest.param(name, marks=pytest.mark.extended) for name in others)]
 
 
@@ -403,7 +418,24 @@ def test_extra_input_fields_of_version_8_open(start: Start, example: str) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5", "6", "7", "8"), "new"])
+@pytest.mark.parametrize("example", list_cases("9"))
+def test_sign_codes_and_prompts_of_version_9_open(start: Start, example: str) -> None:
+    server = start(example)
+    try:
+        client = connect(server.uri)
+        explain = partial(pages.explain_search, client)
+        wait_until(lambda: "one-bit scan" in explain(), explain)
+        pages.check_reads(client)
+        (function,) = client.describe_collection("prompted")["functions"]
+        assert function["params"]["apply_prompts"] == "true"
+        assert list(client.query("prompted", "id >= 0", ["text"])) == [{"id": 1, "text": "kite"}]
+        assert "damaged" not in server.errors()
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5", "6", "7", "8", "9"), "new"])
 def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, start: Start, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
     server = start_on_a_new_store(tmp_path) if example == "new" else start(example)

@@ -57,6 +57,8 @@ EXCERPTS: Final[dict[str, Sequence[Excerpt]]] = {
     ],
     "bench.parts.imports": [Excerpt(omitted="Ready.*|Command.*")],
     "bench.parts.indexes": [Excerpt("Index", "(?!HNSW_SQ|HNSW_PRQ|BIN_)"), Excerpt("Top 10"), Excerpt("MAX_SIM")],
+    "bench.parts.ingestion --only chunks": [Excerpt(rows=r"Chunks(, (top 10|BM25, 4 words)|:)")],
+    "bench.parts.ingestion --seconds": [Excerpt(rows="Searches|… (in the|live|sealed|rows written)|Recall")],
     "bench.parts.ingestion": [Excerpt(rows="(?!… all the server|… failed|Failed)")],
     "bench.parts.live": [Excerpt(".* chunks", "(?!searches answered|writes ack|wrong answers)", ".*connect.*")],
     "bench.parts.many_collections": [Excerpt("Cost", "create|search|dormant|first answer")],

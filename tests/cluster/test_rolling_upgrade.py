@@ -16,11 +16,14 @@ import numpy as np
 import pytest
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 
+import elanus
 from elanus.app.server.serve import EXIT_WRONG_SETTINGS
+from elanus.index.scalars.default_indexes import FIRST_ID, INTEGER_ROWS_MIN
 from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
 from tests.cluster.balancers import TcpBalancer
 from tests.cluster.clusters import FAULT_MARKS, RoleProcess, wait_serving
 from tests.cluster.strict_load import DIMENSION, StrictLoad, rows
+from tests.support import pages
 from tests.support.releases import PACKAGE, next_release, previous_release
 from tests.support.services import start_etcd
 from tests.support.waiting import WAIT_S_MAX, wait_until
@@ -77,6 +80,29 @@ def extend_texts(client: MilvusClient) -> None:
         assert search([draw_vectors(earlier)[1]], anns_field="vector")[0][0]["id"] == f"{earlier} 1"
 
 
+def create_numbers(client: MilvusClient) -> None:
+    """Create a collection with a segment that is large enough for the default index of an integer field."""
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("number", DataType.INT32)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
+    index = client.prepare_index_params("vector", index_type="FLAT", metric_type="L2")
+    client.create_collection("numbers", schema=schema, index_params=index, consistency_level="Strong")
+    keys = np.arange(INTEGER_ROWS_MIN)
+    elanus.write(client, "numbers", {"id": keys, "number": keys % 100_000, "vector": np.zeros((len(keys), 2), "f4")})
+    client.flush("numbers")
+
+
+def check_default_indexes(client: MilvusClient) -> None:
+    """Read the fields whose default indexes differ between the releases, also in a segment of this mix of them."""
+    assert [row["id"] for row in client.query("numbers", "number == 7", ["id"])] == [7, 100_007, 200_007]
+    pages.check_reads(client)
+    pages.write(client)
+    describe = partial(client.describe_index, pages.COLLECTION, pages.FIELD)
+    wait_until(lambda: not describe()["pending_index_rows"], describe)
+    pages.check_reads(client)
+
+
 class RollingCluster:
     """One process per role, with the proxy behind a TCP load balancer."""
 
@@ -121,6 +147,8 @@ class RollingCluster:
         self._stack.callback(load.client.close)
         load.create()
         create_texts(load.client)
+        create_numbers(load.client)
+        pages.create(load.client)
         return load
 
     def roll(self, load: StrictLoad, roles: Sequence[str], package: Path, *flags: str) -> None:
@@ -141,6 +169,7 @@ class RollingCluster:
                 assert len(load.client.get(role, [0, 1, 2], consistency_level="Strong")) == 3
                 load.client.drop_collection(role)
                 extend_texts(load.client)
+                check_default_indexes(load.client)
 
     @contextmanager
     def _importing(self, load: StrictLoad) -> Iterator[None]:
@@ -154,6 +183,13 @@ class RollingCluster:
         wait_until(lambda: describe()["state"] == "Completed", describe)
         assert load.client.query(name, "", ["count(*)"])[0]["count(*)"] == TEXT_ROWS
         load.client.drop_collection(name)
+
+    def has_default_index(self, client: MilvusClient, collection: str, field: str) -> bool:
+        """Return whether the object store has a file of this field's default index."""
+        description = client.describe_collection(collection)
+        (field_id,) = (one["field_id"] for one in description["fields"] if one["name"] == field)
+        directory = self._directory / "objects" / "collection" / str(description["collection_id"])
+        return any(directory.rglob(f"index-{FIRST_ID + field_id}-*"))
 
     def faults(self) -> list[str]:
         """Return the unexpected failures that any process has logged."""
@@ -175,6 +211,10 @@ def test_roll_from_the_previous_release(cluster: RollingCluster, order: Sequence
     load = cluster.begin(previous_release(tmp_path / "previous"))
     with load.running():
         cluster.roll(load, order, PACKAGE)
+        wait_until(lambda: cluster.has_default_index(load.client, "numbers", "number"))
+        wait_until(lambda: cluster.has_default_index(load.client, pages.COLLECTION, "place"))
+        check_default_indexes(load.client)
+    assert not list(tmp_path.rglob("index-*.sign_codes*")), "a rollback is still possible"
     assert all(f"protocol.behind active={NEWEST_VERSION - 1}" in one.said() for one in cluster.current.values())
     assert not cluster.faults()
 

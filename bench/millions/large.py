@@ -42,7 +42,7 @@ def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None
     print_row("Load and index, s", f"{loaded['load_s']:,.0f}")
     print_row("Builds of each row", f"{loaded['builds']:.2f}")
     next(workload.make_batches())  # The first batch prepares the others.
-    workload.find_kth_scores(10)
+    workload.find_true_keys(10)
     print_table([f"In {limit_bytes / 1e9:.1f} GB", "Median, ms", "p99, ms", "Recall"])
 
     def search_all(suffix: str, span_s: float) -> None:
@@ -51,10 +51,10 @@ def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None
             figures = store.measure(workload, lines, k, is_filtered=is_filtered, span_s=span_s / len(SEARCHES))
             print_row(label + suffix, f"{figures.median_ms:.1f}", f"{figures.p99_ms:.1f}", f"{figures.recall:.3f}")
 
-    with store.serving(limit_bytes):
+    with store.serving_loaded(limit_bytes):
         warm_up(store, workload)
         search_all("", 0)
-    with store.serving(limit_bytes), ThreadPoolExecutor(1) as thread:
+    with store.serving_loaded(limit_bytes), ThreadPoolExecutor(1) as thread:
         warm_up(store, workload)
         stopped = threading.Event()
         writing = thread.submit(write, store, workload, stopped)

@@ -1,109 +1,41 @@
 """One million rows beside Milvus and pgvector, with ample memory and then in 1 GB.
 
-Each builds a graph with its default parameters. Elanus also searches with its defaults, and each peer gets the least
-`ef` that comes within `RECALL_TOLERANCE` of Elanus's recall, or else of its own best.
+Each builds a graph with its default parameters, and for 1 GB the peers also build their smaller indexes. Elanus
+searches with its defaults, and each peer gets the least `ef` that comes within `RECALL_TOLERANCE` of Elanus's recall,
+or else of its own best.
 """
 
 from __future__ import annotations
 
 import argparse
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
 from pymilvus import MilvusException
 
 from bench.compare.page import NAMES
+from bench.millions.peer_stores import MilvusStore, PeerStore, PostgresStore
 from bench.millions.stores import Figures, Store
-from bench.millions.workload import BUCKETS, DIMENSION, QUERIES, WARM_UP_QUERIES, Progress, Workload
+from bench.millions.workload import QUERIES, WARM_UP_QUERIES, Progress, Workload
 from bench.parts.beyond_memory import Blends
-from bench.support.environment import import_from
 from bench.support.results import print_table
-from bench.support.server_process import Launch, ServerDied
-from bench.support.workload import Floats, Ints
+from bench.support.server_process import ServerDied
 from bench.systems.client import COLLECTION
 from bench.systems.servers import ELANUS, MILVUS, POSTGRES
-from elanus.index.autoindex import HNSW_PARAMS
 
 SEARCHES: Final = {"Top 10": (10, False), "Top 100": (100, False), "Top 10 of 10 %": (10, True)}
-EFS: Final = (10, 16, 24, 32, 48, 64, 100, 128, 192, 256, 384, 512, 768, 1000)
 RECALL_TOLERANCE: Final = 0.005
+RECALL_MIN: Final = 0.95
+"""Of the index that counts as a peer's best."""
 LIMIT_BYTES: Final = 10**9
-LOAD_S_MAX: Final = 300
 QUIET_S: Final = 20
 ONE_SEGMENT_MB: Final = 16_000
+BEST_IN_LIMIT: Final = "Top 10 in 1 GB with its best index, ms (recall)"
 
-
-class MilvusStore(Store):
-    """Milvus gets its graph after the compaction, so that it builds each row once.
-
-    It compacts only indexed segments, so it has a FLAT index until then. It takes an `ef` only with an explicit HNSW
-    index, which here has AUTOINDEX's parameters.
-    """
-
-    index_type = "FLAT"
-
-    def create(self) -> None:
-        super().create()
-        self.client.release_collection(COLLECTION)
-
-    def finish_load(self) -> None:
-        super().finish_load()
-        self.compact()
-        self.client.drop_index(COLLECTION, *self.client.list_indexes(COLLECTION))
-        graph = self.client.prepare_index_params("vector", index_type="HNSW", metric_type="COSINE", params=HNSW_PARAMS)
-        self.client.create_index(COLLECTION, graph)
-
-
-class PostgresStore(Store):
-    """pgvector, with memory for its whole index, or a quarter of a limit as its buffers."""
-
-    def _prepare_launch(self, limit_bytes: int) -> Launch:
-        launch = self.system.launch(self.directory)
-        buffers = f"{limit_bytes >> 22}MB" if limit_bytes else "6GB"
-        settings = (
-            f"shared_buffers={buffers}",
-            "maintenance_work_mem=6GB",
-            "max_wal_size=8GB",
-            "hnsw.iterative_scan=strict_order",
-        )
-        return replace(launch, command=(*launch.command, *(f"--{setting}" for setting in settings)))
-
-    def _connect(self, port: int) -> Any:
-        import_from("postgres")
-        import psycopg
-        from pgvector import Vector
-        from pgvector.psycopg import register_vector
-
-        connection = psycopg.connect(host="127.0.0.1", port=port, user="bench", dbname="postgres", autocommit=True)
-        register_vector(connection)
-        self._vector, self._ef = Vector, 0
-        return connection
-
-    def create(self) -> None:
-        columns = f"id int8 PRIMARY KEY, bucket int8, vector vector({DIMENSION}) STORAGE PLAIN"
-        self.client.execute(f"CREATE TABLE {COLLECTION} ({columns})")
-
-    def insert(self, keys: Ints, vectors: Floats) -> None:
-        with self.client.cursor().copy(f"COPY {COLLECTION} FROM STDIN (FORMAT binary)") as copy:
-            copy.set_types(["int8", "int8", "vector"])
-            for key, vector in zip(keys.tolist(), vectors, strict=True):
-                copy.write_row((key, key % BUCKETS, vector))
-
-    def finish_load(self) -> None:
-        self.client.execute(f"CREATE INDEX ON {COLLECTION} USING hnsw (vector vector_cosine_ops)")
-        self.client.execute(f"VACUUM ANALYZE {COLLECTION}")
-        self.client.execute("CHECKPOINT")
-
-    def search(self, query: list[float], k: int, condition: str, ef: int) -> list[float]:
-        if ef != self._ef:
-            self._ef = ef
-            self.client.execute(f"SET hnsw.ef_search = {ef}")
-        statement = f"SELECT id, vector <=> %b FROM {COLLECTION} WHERE {condition or 'true'} ORDER BY 2 LIMIT {k}"
-        rows = self.client.execute(statement, (self._vector(query),), prepare=True, binary=True)
-        return [1 - distance for _, distance in rows]
+Results = dict[str, Any]
+"""The `ef` and the figures of each search by its label, or else why there are none under "failure". Plain JSON."""
 
 
 def load(store: Store, workload: Workload) -> dict[str, float]:
@@ -121,11 +53,9 @@ def load(store: Store, workload: Workload) -> dict[str, float]:
         return {"load_s": load_s, "builds": store.count_indexed_rows() / workload.row_count}
 
 
-def warm_up(store: Store, workload: Workload) -> None:
-    """Wait until a server that has just started answers, and has ended its background work."""
-    if store.system is not POSTGRES:
-        store.client.load_collection(COLLECTION, timeout=LOAD_S_MAX)
-    store.measure(workload, slice(WARM_UP_QUERIES), 100, ef=0 if store.system is ELANUS else 100)
+def warm_up(store: Store, workload: Workload, ef: int = 0) -> None:
+    """Search a server that has just started, and wait until it has ended its background work."""
+    store.measure(workload, slice(WARM_UP_QUERIES), 100, ef=ef)
     store.wait_idle(3)
 
 
@@ -144,34 +74,55 @@ def choose_ef(measure: Callable[..., Figures], efs: Sequence[int], target: float
     return next(ef for ef in efs if recalls[ef] >= max(recalls.values()) - RECALL_TOLERANCE)
 
 
-def search_in_memory(store: Store, workload: Workload, own: dict[str, Any] | None) -> dict[str, Any]:
-    """Return the `ef` and the figures of each search, and the memory. `own` is that result for Elanus."""
-    results: dict[str, Any] = {}
-    with store.serving():
+def search_in_memory(store: Store, workload: Workload) -> Results:
+    """Measure Elanus's second pass over the queries, and its memory."""
+    results: Results = {}
+    with store.serving_loaded():
         warm_up(store, workload)
         for label, lines in split_queries().items():
             k, is_filtered = SEARCHES[label]
-            measure = partial(store.measure, workload, lines, k, is_filtered=is_filtered)
-            target = 0.0 if own is None else Figures(*own[label][1]).recall
-            efs = [0] if own is None else [ef for ef in EFS if ef >= k]
-            chosen = choose_ef(measure, efs, target)
-            results[label] = chosen, measure(ef=chosen)
+            store.measure(workload, lines, k, is_filtered=is_filtered)
+            results[label] = 0, store.measure(workload, lines, k, is_filtered=is_filtered)
         return results | {"memory": store.server.pss_mib()}
 
 
-def search_within_limit(store: Store, workload: Workload, in_memory: dict[str, Any]) -> dict[str, Any]:
-    """Repeat the searches in `LIMIT_BYTES`. Return nothing if a peer cannot run in that."""
+def search_peer_in_memory(peer: PeerStore, workload: Workload, own: Results) -> Results:
+    """Build the peer's chosen index if it is missing, and measure it at the recalls of Elanus's `own` results."""
+    results: Results = {}
+    with peer.serving():
+        try:
+            peer.build_index()
+        except MilvusException as error:
+            print(
+                f"bench: {peer.system.name} cannot build {peer.index.title}: {error}; see the logs in {peer.directory}"
+            )
+            return {"failure": "cannot be built"}
+        peer.load_collection()
+        warm_up(peer, workload, peer.list_widths(100)[0])
+        for label, lines in split_queries().items():
+            k, is_filtered = SEARCHES[label]
+            measure = partial(peer.measure, workload, lines, k, is_filtered=is_filtered)
+            chosen = choose_ef(measure, peer.list_widths(k), Figures(*own[label][1]).recall)
+            results[label] = chosen, measure(ef=chosen)
+        return results | {"memory": peer.server.pss_mib()}
+
+
+def search_within_limit(store: Store, workload: Workload, in_memory: Results) -> Results:
+    """Repeat the searches in `LIMIT_BYTES`."""
+    if "failure" in in_memory:
+        return in_memory
     results = {}
     try:
-        with store.serving(LIMIT_BYTES):
-            warm_up(store, workload)
+        with store.serving_loaded(LIMIT_BYTES):
+            warm_up(store, workload, in_memory["Top 100"][0])
             for label, lines in split_queries().items():
                 (k, is_filtered), (ef, _) = SEARCHES[label], in_memory[label]
                 results[label] = ef, store.measure(workload, lines, k, is_filtered=is_filtered, ef=ef)
-    except (MilvusException, ServerDied) as error:
-        if store.system is ELANUS:
+    except (MilvusException, ServerDied, OSError) as error:
+        if store.system is not MILVUS:
             raise
-        print(f"{store.system.name} does not run in {LIMIT_BYTES:,} bytes: {error}")
+        print(f"bench: {store.system.name} does not fit in {LIMIT_BYTES:,} bytes: {error}")
+        return {"failure": "does not fit"}
     return results
 
 
@@ -185,37 +136,69 @@ def compact(store: Store, loaded: dict[str, float]) -> dict[str, float]:
         return {"load_s": loaded["load_s"] + time.perf_counter() - start_s, "builds": loaded["builds"] + builds}
 
 
-def format_search(results: dict[str, Any], label: str) -> str:
-    if label not in results:
-        return "does not run"
+def format_search(results: Results, label: str) -> str:
+    if "failure" in results:
+        return str(results["failure"])
     figures = Figures(*results[label][1])
     return f"{figures.median_ms:.1f} ({figures.recall:.3f})"
 
 
+def choose_best(candidates: Iterable[Results]) -> Results:
+    """Return the results with the fastest top 10 at `RECALL_MIN` or more."""
+    measured = [(Figures(*results["Top 10"][1]), results) for results in candidates if "failure" not in results]
+    accurate = [(figures.median_ms, results) for figures, results in measured if figures.recall >= RECALL_MIN]
+    if not accurate:
+        return {"failure": "does not fit"}
+    return min(accurate, key=lambda pair: pair[0])[1]
+
+
+def format_column(loaded: dict[str, float], in_memory: Results, limited: Results) -> list[str]:
+    builds = f"{loaded['builds']:.2f}" if loaded["builds"] else ""
+    searches = [format_search(in_memory, label) for label in SEARCHES]
+    return [
+        f"{loaded['load_s']:,.0f}",
+        builds,
+        f"{in_memory['memory']:,.0f}",
+        *searches,
+        format_search(limited, "Top 10"),
+    ]
+
+
 def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None:
-    """Print the table."""
+    """Print a table of the default indexes, and one of every index in `LIMIT_BYTES`."""
     workload = Workload(blends, progress, options.rows or 1_000_000)
     columns: dict[str, list[str]] = {}
+    limited: dict[str, Results] = {}
 
-    def add_column(title: str, store: Store, loaded: dict[str, float], own: dict[str, Any] | None) -> Any:
+    def measure(title: str, store: Store, search: Callable[[], Results]) -> tuple[Results, Results]:
         name = f"{title}-{workload.name}"
-        in_memory = progress.run_once(f"{name}-ample", partial(search_in_memory, store, workload, own))
-        limited = progress.run_once(f"{name}-limited", partial(search_within_limit, store, workload, in_memory))
-        builds = f"{loaded['builds']:.2f}" if own is None else ""
-        columns[title] = [f"{loaded['load_s']:,.0f}", builds, f"{in_memory['memory']:,.0f}"]
-        columns[title] += [format_search(results, label) for results in (in_memory, limited) for label in SEARCHES]
-        return in_memory
+        in_memory = progress.run_once(f"{name}-ample", search)
+        limited[title] = progress.run_once(f"{name}-limited", partial(search_within_limit, store, workload, in_memory))
+        return in_memory, limited[title]
 
     store = Store(ELANUS, progress.directory / f"elanus-{workload.name}")
+    search = partial(search_in_memory, store, workload)
     loaded = progress.run_once(store.directory.name, partial(load, store, workload))
-    own = add_column("Elanus", store, loaded, None)
+    own, own_limited = measure("Elanus", store, search)
+    columns["Elanus"] = format_column(loaded, own, own_limited)
     compacted = progress.run_once(f"{store.directory.name}-compacted", partial(compact, store, loaded))
-    add_column("Elanus in one segment", store, compacted, None)
-    for choice, kind, system in (("milvus", MilvusStore, MILVUS), ("pgvector", PostgresStore, POSTGRES)):
-        if choice in options.peers:
-            peer = kind(system, progress.directory / f"{system.name}-{workload.name}")
-            title = f"{NAMES[system.name]} {system.version()}"
-            add_column(title, peer, progress.run_once(peer.directory.name, partial(load, peer, workload)), own)
-    labels = ["Load and index, s", "Builds of each row", "Memory, MiB"]
-    labels += [f"{label}{place}, ms (recall)" for place in ("", " in 1 GB") for label in SEARCHES]
+    columns["Elanus in one segment"] = format_column(compacted, *measure("Elanus in one segment", store, search))
+
+    for short_name, kind, system in (("Milvus", MilvusStore, MILVUS), ("pgvector", PostgresStore, POSTGRES)):
+        if short_name.lower() not in options.peers:
+            continue
+        peer = kind(system, progress.directory / f"{system.name}-{workload.name}")
+        loaded = progress.run_once(peer.directory.name, partial(load, peer, workload))
+        search = partial(search_peer_in_memory, peer, workload, own)
+        by_index = []
+        for index in kind.INDEXES:
+            peer.index = index
+            by_index.append(measure(f"{short_name}, {index.title}", peer, search))
+        best = choose_best(results for _, results in by_index)
+        columns[f"{NAMES[system.name]} {system.version()}"] = format_column(loaded, by_index[0][0], best)
+
+    searches = [f"{label}, ms (recall)" for label in SEARCHES]
+    labels = ["Load and index, s", "Builds of each row", "Memory, MiB", *searches, BEST_IN_LIMIT]
     print_table([f"{workload.row_count:,} rows", *columns], zip(labels, *columns.values(), strict=True))
+    lines = [(title, *(format_search(results, label) for label in SEARCHES)) for title, results in limited.items()]
+    print_table(["In 1 GB", *searches], lines)

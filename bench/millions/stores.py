@@ -19,11 +19,12 @@ import elanus
 from bench.millions.workload import BUCKETS, DIMENSION, FILTER, Workload
 from bench.support.memory_limit import create_cgroup, evict_files, in_cgroup
 from bench.support.server_process import Launch, Server, wrap_command
-from bench.support.workload import TIE_EPSILON, Floats, Ints
+from bench.support.workload import Floats, Ints
 from bench.systems.client import COLLECTION, wait_for
 from bench.systems.servers import ELANUS, System
 
 IDLE_CORE_SHARE: Final = 0.05
+LOAD_S_MAX: Final = 300
 
 
 class Figures(NamedTuple):
@@ -58,6 +59,7 @@ class Store:
 
     server: Server
     client: Any
+    cgroup: Path
     index_type = "AUTOINDEX"
 
     def __init__(self, system: System, directory: Path, settings: Sequence[str] = ()) -> None:
@@ -70,6 +72,11 @@ class Store:
         """Remove what an interrupted load has left."""
         if self.directory.exists():
             shutil.rmtree(self.directory)
+
+    @property
+    def width_name(self) -> str:
+        """The search parameter that takes the `ef` of a measurement."""
+        return "ef"
 
     @property
     def file_bytes(self) -> int:
@@ -86,6 +93,7 @@ class Store:
                 evict_files(self.directory)
                 if (cgroup := create_cgroup(limit_bytes)) is None:
                     raise SystemExit("bench: cannot create a memory cgroup: run as root")
+                self.cgroup = cgroup
                 stack.callback(cgroup.rmdir)
                 stack.callback(wait_for, lambda: not (cgroup / "cgroup.procs").read_text(), "the server's exit")
                 command = in_cgroup(cgroup, wrap_command(launch.command, launch.user))
@@ -97,6 +105,16 @@ class Store:
             self.client = self._connect(launch.port)
             stack.callback(self.client.close)
             yield self
+
+    @contextmanager
+    def serving_loaded(self, limit_bytes: int = 0) -> Iterator[Self]:
+        """Like `serving`, once the collection is loaded."""
+        with self.serving(limit_bytes):
+            self.load_collection()
+            yield self
+
+    def load_collection(self) -> None:
+        self.client.load_collection(COLLECTION, timeout=LOAD_S_MAX)
 
     def _prepare_launch(self, limit_bytes: int) -> Launch:
         launch = self.system.launch(self.directory)
@@ -137,11 +155,11 @@ class Store:
         log = (self.directory / "server.log").read_text()
         return sum(map(int, re.findall(r"index\.written.*index_type=HNSW rows=(\d+)", log)))
 
-    def search(self, query: list[float], k: int, condition: str, ef: int) -> list[float]:
-        """Return the hits' scores. An `ef` of 0 leaves the search's depth to the store."""
-        params = {"metric_type": "COSINE", "params": {"ef": ef} if ef else {}}
+    def search(self, query: list[float], k: int, condition: str, ef: int) -> list[int]:
+        """Return the hits' keys. An `ef` of 0 leaves the search's depth to the store."""
+        params = {"metric_type": "COSINE", "params": {self.width_name: ef} if ef else {}}
         (hits,) = self.client.search(COLLECTION, [query], condition, k, search_params=params, anns_field="vector")
-        return list(hits.distances)
+        return list(hits.ids)
 
     def wait_idle(self, quiet_s: float) -> None:
         """Return when the server has done no background work for this long."""
@@ -161,14 +179,14 @@ class Store:
         self, workload: Workload, lines: slice, k: int, *, is_filtered: bool = False, ef: int = 0, span_s: float = 0
     ) -> Sample:
         """Like `measure`, for figures that cover several rounds."""
-        queries, truth = workload.queries[lines].tolist(), workload.find_kth_scores(k, is_filtered=is_filtered)[lines]
+        queries, truth = workload.queries[lines].tolist(), workload.find_true_keys(k, is_filtered=is_filtered)[lines]
         before, times_ms, true_count = self.read_usage(), [], 0
-        for query, kth_score in zip(queries, truth, strict=True):
+        for query, true_keys in zip(queries, truth, strict=True):
             time.sleep(span_s / len(queries))
             start_s = time.perf_counter()
-            scores = self.search(query, k, FILTER if is_filtered else "", ef)
+            keys = self.search(query, k, FILTER if is_filtered else "", ef)
             times_ms.append(1000 * (time.perf_counter() - start_s))
-            true_count += int(np.count_nonzero(np.array(scores) >= kth_score - TIE_EPSILON))
+            true_count += len(np.intersect1d(keys, true_keys))
         cpu_s, read_bytes = (self.read_usage() - before).tolist()
         return Sample(cpu_s, read_bytes, true_count / k, times_ms)
 

@@ -1,4 +1,4 @@
-"""The rows, queries and true scores of the benchmark, and the directory in which a run keeps its progress."""
+"""The rows, queries and true hits of the benchmark, and the directory in which a run keeps its progress."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
+import faiss
 import numpy as np
 
 from bench.parts.beyond_memory import Blends
@@ -61,20 +62,25 @@ class Workload:
             topic = first % self.row_count // self._topic_rows
             yield np.arange(first, first + BATCH_ROWS), np.roll(self._blends.make_rows(first, BATCH_ROWS), topic, 1)
 
-    def find_kth_scores(self, k: int, *, is_filtered: bool = False) -> Floats:
-        """Return each query's k-th best score."""
-        return np.array(self._kth_scores[is_filtered][str(k)], np.float32)
+    def find_true_keys(self, k: int, *, is_filtered: bool = False) -> Ints:
+        """Return the keys of each query's best rows, as (queries, k)."""
+        return self._true_keys[int(is_filtered), :, :k]
 
     @cached_property
-    def _kth_scores(self) -> Any:
-        return self._progress.run_once(f"truth-{self.name}", self._search_exactly)
+    def _true_keys(self) -> Ints:
+        return np.array(self._progress.run_once(f"true-keys-{self.name}", self._search_exactly))
 
-    def _search_exactly(self) -> list[dict[int, list[float]]]:
-        best = [np.full((len(self.queries), K_MAX), -1, np.float32)] * 2  # without and with the filter
+    def _search_exactly(self) -> list[list[list[int]]]:
+        """Return the `K_MAX` best keys of each query, best first, without and with the filter."""
+        plain, filtered = (faiss.ResultHeap(len(self.queries), K_MAX, keep_max=True) for _ in range(2))
+        every_query = np.arange(len(self.queries))
         for start in range(0, self.row_count, _SCORED_BATCHES * BATCH_ROWS):
             batches = self.make_batches(start, min(start + _SCORED_BATCHES * BATCH_ROWS, self.row_count))
             keys, vectors = map(np.concatenate, zip(*batches, strict=True))
             scores = self.queries @ vectors.T
-            for number, added in enumerate((scores, scores[:, keys % BUCKETS < PASSING_BUCKETS])):
-                best[number] = np.partition(np.hstack((best[number], added)), -K_MAX, axis=1)[:, -K_MAX:]
-        return [{k: np.sort(scores)[:, -k].tolist() for k in (10, 100, K_MAX)} for scores in best]
+            passes = keys % BUCKETS < PASSING_BUCKETS
+            plain.add_result_subset(every_query, scores, keys)
+            filtered.add_result_subset(every_query, scores[:, passes], keys[passes])
+        plain.finalize()
+        filtered.finalize()
+        return [plain.I.tolist(), filtered.I.tolist()]

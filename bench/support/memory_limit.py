@@ -24,14 +24,19 @@ def create_cgroup(bytes_max: int) -> Path | None:
             continue
         try:
             group.mkdir()
-            limit = next(group / one for one in LIMITS if (group / one).exists())
-            limit.write_text(str(bytes_max))
+            set_limit(group, bytes_max)
         except (OSError, StopIteration):
             if group.is_dir():
                 group.rmdir()
             continue
         return group
     return None
+
+
+def set_limit(group: Path, bytes_max: int) -> None:
+    """Set a cgroup's limit. If its processes need more, cgroup v1 raises OSError, and v2 kills one of them."""
+    limit = next(group / one for one in LIMITS if (group / one).exists())
+    limit.write_text(str(bytes_max))
 
 
 def in_cgroup(group: Path, command: Sequence[str]) -> list[str]:

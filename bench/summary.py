@@ -40,6 +40,7 @@ _EMBEDDED: Final = Columns("Embedded stores", "elanus", ("zvec", "qdrant-edge", 
 MILLION_HEADLINES: Final = (
     Headline("Top 10", _MILLION, "Top 10, ms (recall)"),
     Headline("Top 10 with a filter", _MILLION, "Top 10 of 10 %, ms (recall)"),
+    Headline("Top 10 in 1 GB, with a peer's best index", _MILLION, "Top 10 in 1 GB with its best index, ms (recall)"),
     Headline("Memory without a limit, MiB", _MILLION, "Memory, MiB", noise_factor=MEMORY_NOISE_FACTOR),
     Headline("Load and index, s", _MILLION, "Load and index, s"),
 )

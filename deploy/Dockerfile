@@ -6,14 +6,16 @@
 FROM python:3.12-slim AS build
 WORKDIR /source
 # The dependencies come first, in the versions that the tests use, so that a change of the source reuses their layer.
+# pip installs them for an empty package, which the real one then replaces.
 # pip compiles the bytecode. Without it, every start on a read-only file system would take three times the CPU.
 COPY pyproject.toml requirements-dev.lock ./
 ARG EXTRAS=cluster,icu,japanese,kafka,languages,oidc,pinyin,pulsar,stopwords,tracing
-RUN python -c "import os, tomllib; project = tomllib.load(open('pyproject.toml', 'rb'))['project']; \
-        extras = [project['optional-dependencies'][name] for name in os.environ['EXTRAS'].split(',') if name]; \
-        print(*sum(extras, project['dependencies']), sep='\n')" > requirements.txt \
+RUN mkdir -p src/elanus \
+    && echo '__version__ = "0"' > src/elanus/__init__.py \
+    && echo placeholder > README.md \
+    && touch LICENSE NOTICE \
     && python -m venv /opt/elanus \
-    && /opt/elanus/bin/pip install --no-cache-dir --compile --constraint requirements-dev.lock --requirement requirements.txt
+    && /opt/elanus/bin/pip install --no-cache-dir --compile --constraint requirements-dev.lock ".[$EXTRAS]"
 COPY README.md LICENSE NOTICE ./
 COPY src src
 # A container's cache is empty at each start, so the kernels are compiled into the image too.

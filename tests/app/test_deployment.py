@@ -58,11 +58,9 @@ def test_dockerfile_copies_existing_paths() -> None:
 
 
 def test_dockerfile_installs_pinned_dependencies_before_it_copies_the_source() -> None:
-    before_source = (DEPLOY / "Dockerfile").read_text().replace("\\\n", "").partition("COPY src")[0]
-    assert "--constraint requirements-dev.lock --requirement requirements.txt" in before_source
-    (program,) = re.findall(r'RUN python -c "(.*)" > requirements.txt', before_source)
-    listed = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, env={"EXTRAS": "kafka"}, text=True)
-    assert listed.splitlines() == project()["dependencies"] + project()["optional-dependencies"]["kafka"]
+    before_source, _, after_source = (DEPLOY / "Dockerfile").read_text().partition("COPY src")
+    assert '--constraint requirements-dev.lock ".[$EXTRAS]"' in before_source
+    assert "--no-deps ." in after_source
 
 
 def unit_arguments(text: str, instance: str) -> list[str]:

@@ -18,6 +18,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+import elanus
 from tests.support.launcher import kill, launch
 from tests.support.programs import require_program, run_program
 from tests.support.releases import ROOT
@@ -74,6 +75,13 @@ def buildah(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
 
 def test_image_has_compiled_kernels_and_the_office_parser(buildah: list[str]) -> None:
     run_program(*buildah, "run", CONTAINER, "python", "-c", CONTENTS)
+
+
+def test_image_has_this_release_and_pinned_dependencies(buildah: list[str]) -> None:
+    installed = run_program(*buildah, "run", CONTAINER, "pip", "list", "--format=freeze").splitlines()
+    pins = [line.split()[0] for line in (ROOT / "requirements-dev.lock").read_text().splitlines()]
+    assert [line for line in installed if line.startswith("elanus==")] == [f"elanus=={elanus.__version__}"]
+    assert {"numpy", "obstore", "pymilvus"} <= {line.partition("==")[0] for line in installed if line in pins}
 
 
 def test_server_passes_the_health_check_and_stops_cleanly(buildah: list[str], tmp_path: Path) -> None:

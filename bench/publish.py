@@ -11,6 +11,7 @@ import argparse
 import os
 import platform
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -66,6 +67,12 @@ def measure(command: str) -> list[str]:
     return cut_excerpts(command, find_tables("".join(lines)))
 
 
+def remove_progress(command: str) -> None:
+    """Delete the directory from which a command resumes, so that the next build is measured anew."""
+    if directory := re.search(r"--directory (bench/\.cache/\w+)", command):
+        shutil.rmtree(ROOT / directory[1])
+
+
 def write_block(page: Path, name: str, text: str, build: str = "") -> None:
     """Replace the text of the page's block of this name."""
     begin, end = f"<!-- {name} -->", f"<!-- end {build} -->" if build else "<!-- end -->"
@@ -85,6 +92,7 @@ def update_blocks(page: Path, build: str, selection: str = "") -> list[str]:
             if tables := measure(command):
                 caption = f"`python -m {command}`, on Elanus {describe_version()} with {describe_processor()}:"
                 write_block(page, f"python -m {command}", "\n\n".join((caption, *tables)), build)
+                remove_progress(command)
             else:
                 failed.append(command)
     return failed

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -9,13 +10,13 @@ from typing import Any, Final, NamedTuple, Self
 
 import numpy as np
 import psutil  # type: ignore[import-untyped]
-from pymilvus import DataType
+from pymilvus import DataType, MilvusException
 
 from bench.millions.stores import Store
 from bench.millions.workload import BUCKETS, DIMENSION
 from bench.support.environment import import_from
 from bench.support.memory_limit import set_limit
-from bench.support.server_process import Launch
+from bench.support.server_process import Launch, ServerDied
 from bench.support.workload import Floats, Ints
 from bench.systems.client import COLLECTION
 from elanus.index.autoindex import HNSW_PARAMS
@@ -26,6 +27,10 @@ LISTS: Final = 1024
 NPROBES: Final = (4, 6, 8, 12, 16, 24, 32, 48, 64, 96, 128, 192, 256)
 TRIAL_ROWS: Final = 2000
 TRIAL_S_MAX: Final = 60
+
+
+class DoesNotFit(Exception):
+    """The kernel has refused a memory limit below the server's use, or has killed the server for it."""
 
 
 class MilvusIndex(NamedTuple):
@@ -76,8 +81,27 @@ class MilvusStore(Store):
         with self.serving(psutil.virtual_memory().total if limit_bytes else 0):
             self.load_collection()
             if limit_bytes:
-                set_limit(self.cgroup, limit_bytes)
-            yield self
+                self._lower_limit(limit_bytes)
+            try:
+                yield self
+            except MilvusException:
+                if limit_bytes:
+                    self._check_not_killed()
+                raise
+
+    def _lower_limit(self, limit_bytes: int) -> None:
+        try:
+            set_limit(self.cgroup, limit_bytes)
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+            raise DoesNotFit("the kernel refuses the limit") from error
+
+    def _check_not_killed(self) -> None:
+        try:
+            self.server.check_alive()
+        except ServerDied as error:
+            raise DoesNotFit(str(error)) from error
 
     def create(self) -> None:
         super().create()

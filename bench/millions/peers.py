@@ -16,12 +16,11 @@ from typing import Any, Final
 from pymilvus import MilvusException
 
 from bench.compare.page import NAMES
-from bench.millions.peer_stores import MilvusStore, PeerStore, PostgresStore
+from bench.millions.peer_stores import DoesNotFit, MilvusStore, PeerStore, PostgresStore
 from bench.millions.stores import Figures, Store
 from bench.millions.workload import QUERIES, WARM_UP_QUERIES, Progress, Workload
 from bench.parts.beyond_memory import Blends
 from bench.support.results import print_table
-from bench.support.server_process import ServerDied
 from bench.systems.client import COLLECTION
 from bench.systems.servers import ELANUS, MILVUS, POSTGRES
 
@@ -118,9 +117,7 @@ def search_within_limit(store: Store, workload: Workload, in_memory: Results) ->
             for label, lines in split_queries().items():
                 (k, is_filtered), (ef, _) = SEARCHES[label], in_memory[label]
                 results[label] = ef, store.measure(workload, lines, k, is_filtered=is_filtered, ef=ef)
-    except (MilvusException, ServerDied, OSError) as error:
-        if store.system is not MILVUS:
-            raise
+    except DoesNotFit as error:
         print(f"bench: {store.system.name} does not fit in {LIMIT_BYTES:,} bytes: {error}")
         return {"failure": "does not fit"}
     return results
@@ -148,7 +145,7 @@ def choose_best(candidates: Iterable[Results]) -> Results:
     measured = [(Figures(*results["Top 10"][1]), results) for results in candidates if "failure" not in results]
     accurate = [(figures.median_ms, results) for figures, results in measured if figures.recall >= RECALL_MIN]
     if not accurate:
-        return {"failure": "does not fit"}
+        return {"failure": "recall too low" if measured else "does not fit"}
     return min(accurate, key=lambda pair: pair[0])[1]
 
 
@@ -164,17 +161,23 @@ def format_column(loaded: dict[str, float], in_memory: Results, limited: Results
     ]
 
 
+def format_row(in_memory: Results, limited: Results) -> list[str]:
+    memory = f"{in_memory['memory']:,.0f}" if "memory" in in_memory else ""
+    return [*(format_search(limited, label) for label in SEARCHES), format_search(in_memory, "Top 10"), memory]
+
+
 def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None:
     """Print a table of the default indexes, and one of every index in `LIMIT_BYTES`."""
     workload = Workload(blends, progress, options.rows or 1_000_000)
     columns: dict[str, list[str]] = {}
-    limited: dict[str, Results] = {}
+    rows: list[list[str]] = []
 
     def measure(title: str, store: Store, search: Callable[[], Results]) -> tuple[Results, Results]:
         name = f"{title}-{workload.name}"
         in_memory = progress.run_once(f"{name}-ample", search)
-        limited[title] = progress.run_once(f"{name}-limited", partial(search_within_limit, store, workload, in_memory))
-        return in_memory, limited[title]
+        limited = progress.run_once(f"{name}-limited", partial(search_within_limit, store, workload, in_memory))
+        rows.append([title, *format_row(in_memory, limited)])
+        return in_memory, limited
 
     store = Store(ELANUS, progress.directory / f"elanus-{workload.name}")
     search = partial(search_in_memory, store, workload)
@@ -200,5 +203,4 @@ def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None
     searches = [f"{label}, ms (recall)" for label in SEARCHES]
     labels = ["Load and index, s", "Builds of each row", "Memory, MiB", *searches, BEST_IN_LIMIT]
     print_table([f"{workload.row_count:,} rows", *columns], zip(labels, *columns.values(), strict=True))
-    lines = [(title, *(format_search(results, label) for label in SEARCHES)) for title, results in limited.items()]
-    print_table(["In 1 GB", *searches], lines)
+    print_table(["In 1 GB", *searches, "Top 10 without a limit", "MiB without a limit"], rows)

@@ -37,6 +37,19 @@ def test_publishing_resumes_and_names_the_version_of_what_it_measured(
     assert "Goal" not in page.read_text()
 
 
+def test_a_published_run_leaves_nothing_to_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(publish, "ROOT", tmp_path)
+    monkeypatch.setattr(publish, "wait_idle", lambda: None)
+    progress = tmp_path / "bench/.cache/part"
+    progress.mkdir(parents=True)
+    page = tmp_path / "page.md"
+    page.write_text("<!-- python -m part --directory bench/.cache/part -->\n<!-- end -->")
+    for exit_code, remains in ((1, True), (0, False)):
+        (tmp_path / "part.py").write_text(f"print('| | a |\\n|---|---|\\n| time | 1 |'); raise SystemExit({exit_code})")
+        publish.update_blocks(page, "abc")
+        assert progress.exists() == remains
+
+
 @pytest.mark.parametrize(
     ("ours", "verdict"), [("1,200", "level"), ("500 (0.99)", "2.0× better"), ("1,500", "1.5× worse")]
 )

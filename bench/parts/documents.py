@@ -46,6 +46,7 @@ COLLECTION_WAIT_S: Final = 35
 """Until the files that merges have replaced are deleted."""
 MEM0: Final = "JSON user ==, * (mem0)"
 LIKE: Final = "query text like %words%"
+SPARSE: Final = "learned sparse, 40 terms"
 FIXED_MATCHES: Final = (
     "JSON document in 10 (Dify)",
     "dynamic source == (LangChain)",
@@ -122,9 +123,9 @@ def measure_each_ms(server: Elanus, calls: Sequence[Call], prepare: Callable[[],
     return median(costs_ms)
 
 
-def warm_up(server: Elanus, corpus: Corpus) -> None:
+def warm_up(server: Elanus, corpus: Corpus, *other_names: str) -> None:
     """Touch most pages, and have the kernels loaded, as an hour of traffic would."""
-    for name in ("top 1000", *FULL_TEXT_READS):
+    for name in ("top 1000", *FULL_TEXT_READS, *other_names):
         for call in draw_calls(corpus, name, 15, "warm"):
             server.run(call)
     server.wait_until_idle()
@@ -146,7 +147,7 @@ def compare_with_peers(
         with TemporaryDirectory() as directory, closing(kind()) as peer:
             peer.fill(corpus, Path(directory))
             prefetch_files(store)
-            warm_up(server, corpus)
+            warm_up(server, corpus, SPARSE)  # Only this kernel imports numba.
             for name in names:
                 costs[name] = measure_warm(server, corpus, name)
                 for width in peer.widths:

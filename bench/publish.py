@@ -68,7 +68,7 @@ def measure(command: str) -> list[str]:
 
 
 def remove_progress(command: str) -> None:
-    """Delete the directory from which a command resumes, so that the next build is measured anew."""
+    """Delete the directory from which a command resumes, so that the next build is measured again."""
     if directory := re.search(r"--directory (bench/\.cache/\w+)", command):
         shutil.rmtree(ROOT / directory[1])
 

@@ -42,10 +42,10 @@ def test_a_published_run_leaves_nothing_to_resume(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(publish, "wait_idle", lambda: None)
     progress = tmp_path / "bench/.cache/part"
     progress.mkdir(parents=True)
+    (tmp_path / "part.py").write_text("import sys; print('| | a |\\n|---|---|\\n| time | 1 |'); exit(int(sys.argv[1]))")
     page = tmp_path / "page.md"
-    page.write_text("<!-- python -m part --directory bench/.cache/part -->\n<!-- end -->")
     for exit_code, remains in ((1, True), (0, False)):
-        (tmp_path / "part.py").write_text(f"print('| | a |\\n|---|---|\\n| time | 1 |'); raise SystemExit({exit_code})")
+        page.write_text(f"<!-- python -m part {exit_code} --directory bench/.cache/part -->\n<!-- end -->")
         publish.update_blocks(page, "abc")
         assert progress.exists() == remains
 

@@ -246,10 +246,14 @@ class Benchmark:
             thread.join()
 
     def _settle(self, search: Callable[[Search], list[int]], searches: Sequence[Search]) -> None:
-        """Run the searches in two halves, each of which may start prefetches."""
-        for half in (searches[::2], searches[1::2]):
+        """Run the searches, and wait for the prefetches that they start.
+
+        Only a read starts prefetches, and at most once a second. A fast machine may run a half within that time, so
+        the last search comes after a pause of its own.
+        """
+        for part in (searches[:-1:2], searches[1:-1:2], searches[-1:]):
             self._wait_until_quiet()
-            for one in half:
+            for one in part:
                 search(one)
         self._wait_until_quiet()
 

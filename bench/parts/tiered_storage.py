@@ -171,6 +171,7 @@ class Benchmark:
                 yield "beside writes", self._measure(partial(self._search, LARGE), workload.beside_writes)
             hot = partial(self._search, LARGE, partition_names=[f"p{HOT_PARTITION}"])
             self._settle(hot, workload.draw_unchecked(HEATING_ROUNDS * self._options.queries))
+            self._settle(hot, workload.draw_unchecked(self._options.queries))  # The vectors follow the graph.
             yield "one hot partition", self._measure(hot, workload.hot)
             yield from self._measure_small()
         client.release_collection(LARGE)

@@ -319,7 +319,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parse_options(arguments)
     compile_kernel()
     corpus = Corpus(options.data, options.rows)
-    holds = True
+    faults = []
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="elanus-", ignore_cleanup_errors=True)))
         sources = {"Elanus": PACKAGE.parent}
@@ -341,15 +341,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 title = f"{share}: {name}" + (f" on {node_count} nodes" if node_count > 1 else "")
                 for label, figures in benchmark.measure_cache(source, cache_bytes, node_count):
                     print_row(title, label, *figures.as_cells())
-                    holds &= not figures.recall < RECALL_MIN
+                    if figures.recall < RECALL_MIN:
+                        faults.append(f"the recall of '{label}' is {figures.recall:.3f}")
                 for node in cluster.query_nodes:
                     excess = node.watch.most_bytes * node_count / cache_bytes
-                    if excess > 1 or node.process.poll() is not None:
-                        print(f"A cache took {excess:.2f} of its limit, or its node was killed.")
-                        holds = False
+                    if excess > 1:
+                        faults.append(f"a cache took {excess:.3f} of its limit")
+                    if node.process.poll() is not None:
+                        faults.append("a query node was killed")
             for label, figures in benchmark.measure_peer(peer, cache_bytes) if peer else ():
                 print_row(f"{share}: LanceDB", label, *figures.as_cells())
-    return 0 if holds else 1
+    for fault in faults:
+        print(f"Failed: {fault}")
+    return 1 if faults else 0
 
 
 if __name__ == "__main__":

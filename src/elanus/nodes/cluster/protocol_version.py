@@ -32,9 +32,9 @@ from elanus.meta.store import MetaStore, Put, Transaction, has_value
 from elanus.model.errors import RequestError
 from elanus.model.segment import ROW_ADDRESSED_FORMAT
 
-OLDEST_VERSION: Final = 7
+OLDEST_VERSION: Final = 8
 """The newest version of the previous release. Version 0 is that of the releases that state none."""
-NEWEST_VERSION: Final = 8
+NEWEST_VERSION: Final = 9
 """Raise it in a release that adds a call or format for which the previous release has no fallback."""
 
 # Delete a gate with its other branch once `OLDEST_VERSION` has reached it. Those below stay because released

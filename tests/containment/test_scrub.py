@@ -10,9 +10,12 @@ import pytest
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import QuarantinedError
 from elanus.model.health import ConditionKind
+from elanus.model.requests import LoadRequest
 from elanus.model.snapshots import CreateSnapshotRequest
+from elanus.nodes.coordinator.balance.copies import Copy
 from elanus.testing.client import Client, rows
 from elanus.testing.fakes.small_cache import CachingRoles
+from elanus.testing.harness.cluster import CALM_S, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World, play
 from tests.containment.stores import DAMAGES, LIVE_IDS, disk_of, fill, keys_of, path_of, reasons
 from tests.nodes.node_calls import refused, run
@@ -55,13 +58,38 @@ def test_scrub_fetches_a_damaged_cached_copy_again() -> None:
         await client.flush()
         before = await client.rows()
         intact = {name: disk.read(f"/cache-0/{name}") for name in disk.list("/cache-0")}
-        DAMAGES["flipped"](disk, f"/cache-0/{min(intact)}")
-        await world.sleep(INTERVAL_S + 1)
-        assert await client.rows() == before
-        assert {name: disk.read(f"/cache-0/{name}") for name in disk.list("/cache-0")} == intact
+        for _ in range(3):
+            DAMAGES["flipped"](disk, f"/cache-0/{min(intact)}")
+            await world.sleep(INTERVAL_S + 1)
+            assert await client.rows() == before
+            assert {name: disk.read(f"/cache-0/{name}") for name in disk.list("/cache-0")} == intact
         assert await world.process.coordinator.conditions() == ()
 
     run(scenario, parts=lambda context: CachingRoles(scrubbed(context)))
+
+
+@pytest.mark.parametrize("replica_count", [1, 2])
+def test_a_copy_that_the_scrubber_has_removed_is_loaded_again_without_a_read(replica_count: int) -> None:
+    async def scenario(world: ClusterWorld) -> None:
+        client = Client(world)
+        await client.create()
+        await world.proxy.load(LoadRequest(collection="c", replica_count=replica_count))
+        await client.insert(rows(range(10)))
+        await client.flush()
+        await world.sleep(CALM_S)
+        placement, holders = world.process.leader.placement, world.holders()
+        ((segment_id,),) = {tuple(held) for held in holders.values() if held}
+        assert sum(map(len, holders.values())) == replica_count
+        for _ in range(2):
+            node_id = next(node_id for node_id, held in placement.copies.held.items() if held)
+            await world.process.leader.peers.query[node_id].release((segment_id,), placement.term)
+            placement.note_lost(Copy(segment_id, node_id))
+            world.process.leader.mark(next(iter(world.process.leader.catalog.collections)))
+            await world.sleep(CALM_S)
+            assert sum(map(len, world.holders().values())) == replica_count
+            assert sum(map(len, placement.copies.held.values())) == replica_count
+
+    play_cluster(scenario)
 
 
 @pytest.mark.parametrize("damage", ["flipped", "missing"])

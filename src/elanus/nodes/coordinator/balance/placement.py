@@ -198,7 +198,8 @@ class Placement:
         """Have the rounds during the block move each segment to the copy that an operator has chosen."""
         for state, copy in moves:
             state.manual_moves[copy.segment_id] = copy.node_id
-            state.manual_for, state.settled_for = groups, None
+            state.manual_for = groups
+            state.unsettle()
         try:
             yield
         finally:
@@ -209,11 +210,14 @@ class Placement:
         """Withdraw the moves of these segments, and have the shards planned again."""
         for state in states:
             self.mover.withdraw(state.manifest.vchannel, lambda move: move.entry.segment_id in segment_ids)
-            state.settled_for = None
+            state.unsettle()
 
     def note_lost(self, copy: Copy) -> None:
-        """Record that a node has released a segment on its own."""
+        """Record that a node has released a segment on its own, and have its shard planned again."""
         self.copies.note_lost(copy)
+        for state in self.shards.values():
+            if any(entry.segment_id == copy.segment_id for entry in state.manifest.segments):
+                state.unsettle()
 
     def expect(self, collection_id: int) -> None:
         """Reset a collection's load progress after its load record has changed."""
@@ -244,7 +248,7 @@ class Placement:
         states = (self.shards.get(vchannel) for vchannel in collection.vchannels)
         settled = [state for state in states if state is not None and state.settled_for is not None]
         for state in settled:
-            state.settled_for = None
+            state.unsettle()
             state.targets = {node_id: ShardTarget(manifest=state.manifest, loaded=False) for node_id in state.targets}
         return bool(settled)
 
@@ -322,10 +326,12 @@ class Placement:
             if collection.collection_id in self.committing_imports.values():
                 is_importing = True
             elif not self._is_settled(collection, load, state, groups):
-                inputs, state.settled_for = self._inputs(collection, load, state, groups), None
+                state.unsettle()
+                inputs, revision = self._inputs(collection, load, state, groups), state.revision
                 loaded = await self._load(collection, load, state, state.manifest, groups)
                 is_released = await self._show(collection, loaded)
-                if is_released and not any(move.is_done for move in self.mover.list_moves([vchannel])):
+                has_moved = any(move.is_done for move in self.mover.list_moves([vchannel]))
+                if is_released and not has_moved and state.revision == revision:
                     state.settled_for = inputs
 
         await run_concurrently([partial(reconcile_shard, one) for one in collection.vchannels], _count_at_once(groups))
@@ -362,7 +368,7 @@ class Placement:
             state = await self.shards.read_cached(vchannel)
             if state is None:
                 continue
-            state.settled_for = None
+            state.unsettle()
             target = ShardTarget(manifest=state.manifest, loaded=False, coordinator_term=self.term)
             for node_id in self._require_delegators(vchannel):
                 if state.targets.get(node_id) != target:
@@ -425,7 +431,7 @@ class Placement:
         loaded: list[_LoadedShard] = []
 
         async def load_shard(state: ShardState, manifest: Manifest) -> None:
-            state.settled_for = None
+            state.unsettle()
             loaded.append(await self._load(collection, load, state, manifest, groups))
 
         async def announce(manifest: Manifest) -> None:
@@ -480,7 +486,7 @@ class Placement:
             self._cache_reports.note_plan(has_placed=self._uses_new_copy(state, changed, planned))
         if self._note_arrivals(state, changed, planned):
             for sibling in siblings:  # One move may call for further moves, also in other shards.
-                sibling.settled_for = None
+                sibling.unsettle()
         serving, moves = self._plan_moves(collection, state, manifest, changed, planned, groups)
         self.mover.assign(manifest.vchannel, moves)
         locations = planned | serving
@@ -616,12 +622,13 @@ class Placement:
         for vchannel in collection.vchannels:
             state = self.shards.get(vchannel)
             if state is not None and state.moved_for != (groups, self.rebalances):
-                state.moved_for, state.settled_for = (groups, self.rebalances), None
+                state.moved_for = groups, self.rebalances
+                state.unsettle()
                 self.mover.withdraw(vchannel, lambda move: move.job is None and not move.is_done)
 
     def _end_move(self, move: Move, error: ElanusError | None) -> None:
         if error is None:
-            self.shards[move.order.manifest.vchannel].settled_for = None
+            self.shards[move.order.manifest.vchannel].unsettle()
         self._move_ended(move, error)
 
     # --- loading ----------------------------------------------------------------------------------------------------

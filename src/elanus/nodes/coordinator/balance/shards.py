@@ -40,6 +40,8 @@ class ShardState:
     served_version: int = -1
     settled_for: PlanInputs | None = None
     """The inputs of the last round, if it left no work."""
+    revision: int = 0
+    """Rises with each `unsettle`, so that a round does not settle a shard that has changed while it ran."""
     served_segments: tuple[SegmentEntry, ...] = ()
     """The segments of `served_version`, unless that is -1."""
     manual_moves: dict[int, int] = field(default_factory=dict)
@@ -52,6 +54,11 @@ class ShardState:
     """Whether a new owner, whose `served_version` is -1, still serves the view that it had as a follower."""
     freed_versions: dict[int, int] = field(default_factory=dict)
     """The last manifest that each follower got while the collection was not loaded."""
+
+    def unsettle(self) -> None:
+        """Have the next round plan the shard, even if its `PlanInputs` are the same."""
+        self.settled_for = None
+        self.revision += 1
 
 
 class Shards(dict[str, ShardState]):

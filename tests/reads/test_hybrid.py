@@ -283,3 +283,15 @@ def test_boosts(client: MilvusClient, rows: Rows) -> None:
         client.search("c", QUERIES, anns_field="l2", limit=3, ranker=reranker("boost", filter="id > 0"))
     with pytest.raises(MilvusException, match="don't support use segment scorer with group_by"):
         client.search("c", QUERIES, anns_field="l2", limit=3, ranker=reranker("boost", weight=2), group_by_field="name")
+
+
+@pytest.mark.parametrize("missing", [None, ""])
+def test_a_request_without_a_limit_takes_the_page_and_its_offset(
+    client: MilvusClient, rows: Rows, missing: Any
+) -> None:
+    def search(limit: Any) -> Any:
+        requests = [AnnSearchRequest(QUERIES, field, {}, limit) for field in ("cosine", "l2")]
+        found = client.hybrid_search("c", requests, RRFRanker(), limit=5, offset=3)
+        return [[(hit["id"], hit["distance"]) for hit in hits] for hits in found]
+
+    assert search(missing) == search(8) != search(len(rows))

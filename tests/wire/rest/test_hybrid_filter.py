@@ -98,3 +98,15 @@ def test_joining_sees_the_parentheses_that_the_lexer_sees() -> None:
         assert is_joined == (min(depths) == depths[-1] == 0), text
         outcomes.add(is_joined)
     assert outcomes == {True, False}
+
+
+@pytest.mark.parametrize("limit", [{}, {"limit": None}])
+def test_a_search_without_a_limit_reaches_the_end_of_the_page(address: str, limit: dict[str, Any]) -> None:
+    rest, name = RestClient(address), f"deep_{len(limit)}"
+    rest.data("collections/create", collectionName=name, dimension=2, params={"consistencyLevel": "Strong"})
+    rest.data("entities/insert", collectionName=name, data=[{"id": key, "vector": [1, key]} for key in range(130)])
+    search = {"data": [[1, 0]], "annsField": "vector", **limit}
+    hits = rest.data(
+        "entities/hybrid_search", collectionName=name, search=[search], rerank={"strategy": "rrf"}, limit=20, offset=100
+    )
+    assert len(hits) == 20

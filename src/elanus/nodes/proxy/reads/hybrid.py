@@ -1,8 +1,8 @@
 """Hybrid search: several searches at one read timestamp, whose hits are fused by a ranker.
 
 Each sub-search has its own vectors, field, filter and limit. Partitions, output fields, consistency, paging and
-grouping come from the whole request. A row's fused score depends on each sub-search's depth, so depth does not grow
-with the offset: all pages are slices of one ranking, which ends with the sub-searches' hits.
+grouping come from the whole request. A row's fused score depends on each sub-search's depth, so its own limit does not
+grow with the offset: all pages are slices of one ranking, which ends with the sub-searches' hits.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from elanus.base.limits import TOP_K_MAX
 from elanus.base.runtime.offload import run_or_offload
 from elanus.functions.chains import Stage, merging_chain
 from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker, MinMaxRanker, MmrRanker
@@ -59,6 +58,8 @@ _GROUPING_KEYS: Final = (
 """Parameters that every sub-search takes from the hybrid search, never from its own request."""
 _DEFAULT_KEYS: Final = ("timezone", "ignore_growing")
 """Parameters of the hybrid search that apply to every sub-search that does not set them itself."""
+_NO_LIMITS: Final = ("", "None", "null")
+"""How clients spell the limit of a sub-search that has none."""
 
 
 class _Ranking(NamedTuple):
@@ -195,7 +196,7 @@ class HybridReader:
         ranking: _Ranking,
         fresh: Freshness,
     ) -> _SubSearch:
-        request = _narrow(whole, one)
+        request = _narrow(whole, one, ranking.offset + ranking.limit)
         if request.function_score is not None and ranker_of(request.function_score, entry.schema, 1) is not None:
             raise RequestError("a single search of a hybrid search takes boosts only, no ranker")
         if any(chain.stage == Stage.WHOLE for chain in request.chains):
@@ -287,14 +288,14 @@ def _time_params(request: HybridSearchRequest) -> dict[str, str]:
     return {key: next((one[key] for one in sources if one.get(key)), "") for key in ("timezone", "time_fields")}
 
 
-def _narrow(whole: HybridSearchRequest, one: SearchRequest) -> SearchRequest:
-    """Return a sub-search as it is run. Without a limit of its own, it searches to the maximum depth."""
+def _narrow(whole: HybridSearchRequest, one: SearchRequest, default_limit: int) -> SearchRequest:
+    """Return a sub-search as it is run."""
     params = {key: value for key, value in one.params.items() if key != "offset" and key not in _GROUPING_KEYS}
     if iterates(params) or params.get("search_iter_v2", "").lower() == "true":
         raise RequestError("search iterator is not supported in hybrid search")
     _refuse_order(params)
-    if not params.get("topk"):
-        params["topk"] = str(TOP_K_MAX)
+    if params.get("topk", "") in _NO_LIMITS:
+        params["topk"] = str(default_limit)
     unset = [key for key in _DEFAULT_KEYS if params.get(key, "").lower() in ("", "false")]
     params.update({key: whole.rank_params[key] for key in (*_GROUPING_KEYS, *unset) if key in whole.rank_params})
     return msgspec.structs.replace(

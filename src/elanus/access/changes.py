@@ -9,9 +9,11 @@ import msgspec
 
 from elanus.access.errors import BuiltInError, RoleNotFoundError, UserNotFoundError, WrongPasswordError
 from elanus.access.policy import ADMIN, PUBLIC, ROOT, Policy, Role, User
-from elanus.model.errors import RequestError
+from elanus.model.errors import BadParameterError, RequestError
 
 DEFAULT_ROLES: Final = (ADMIN, PUBLIC)
+USER_DESCRIPTION_BYTES_MAX: Final = 1024
+"""Users may describe themselves without any privilege, and all of them share one record."""
 
 
 class CreateUser(msgspec.Struct, frozen=True, kw_only=True):
@@ -20,6 +22,7 @@ class CreateUser(msgspec.Struct, frozen=True, kw_only=True):
     user: User
 
     def apply(self, policy: Policy) -> Policy:
+        _check_description(self.user.description)
         return with_users(policy, (self.user,))
 
 
@@ -39,6 +42,7 @@ class ChangePassword(msgspec.Struct, frozen=True, kw_only=True):
         old = user_of(policy, self.user)
         if old is None or old.password_hash != self.old_hash:
             raise WrongPasswordError(self.user)
+        _check_description(self.description, old.description)
         new = msgspec.structs.replace(
             old,
             password_hash=self.password_hash,
@@ -59,9 +63,24 @@ class DescribeUser(msgspec.Struct, frozen=True, kw_only=True):
         old = user_of(policy, self.user)
         if old is None:
             raise UserNotFoundError
+        _check_description(self.description, old.description)
         return with_user(
             policy, msgspec.structs.replace(old, description=self.description, modified_ms=self.modified_ms)
         )
+
+
+def _check_description(description: str, stored: str = "") -> None:
+    """Raise BadParameterError if a user's new description is too long. The stored one may come from a restore."""
+    if description != stored and len(description.encode()) > USER_DESCRIPTION_BYTES_MAX:
+        raise BadParameterError(f"a user's description may have {USER_DESCRIPTION_BYTES_MAX} bytes: shorten it")
+
+
+def lengthens_description(change: object, policy: Policy) -> bool:
+    """Return whether the change gives an existing user a longer description."""
+    if not isinstance(change, ChangePassword | DescribeUser):
+        return False
+    old = user_of(policy, change.user)
+    return old is not None and len(change.description.encode()) > len(old.description.encode())
 
 
 class DropUser(msgspec.Struct, frozen=True, kw_only=True):

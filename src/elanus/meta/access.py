@@ -14,6 +14,7 @@ import msgspec
 
 from elanus.access.policy import FIRST_POLICY, Policy
 from elanus.base.errors import CorruptedError
+from elanus.base.limits import META_VALUE_BYTES_MAX
 from elanus.meta.catalog import StoredRecord, create_or_replace, fetch
 from elanus.meta.records import ACCESS, AccessRecord
 from elanus.meta.store import MetaStore, Transaction
@@ -24,6 +25,11 @@ class StoredPolicy(NamedTuple):
 
     policy: Policy
     stored: StoredRecord[AccessRecord] | None
+
+    @property
+    def is_half_full(self) -> bool:
+        """Whether the record takes half of what the meta store allows."""
+        return self.stored is not None and 2 * len(self.stored.record.packed) >= META_VALUE_BYTES_MAX
 
     def changed(self, new: Policy) -> Transaction:
         """Return the compare-and-set transaction that stores `new`; it is empty if nothing changes."""

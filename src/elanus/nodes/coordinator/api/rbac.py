@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
+from elanus.access.changes import lengthens_description
 from elanus.access.grants import with_renamed, without_database
 from elanus.access.policy import FIRST_POLICY, ROOT, Policy, User
 from elanus.access.restore import PolicyChange, revokes_access
 from elanus.meta.access import fetch_policy
 from elanus.meta.catalog import run
 from elanus.meta.store import Transaction
+from elanus.model.errors import BadParameterError
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyPropagator
 from elanus.nodes.coordinator.leader import Leader
@@ -55,6 +57,11 @@ class AccessControl(Service):
         async with self.ddl.exclusive():
             old = await fetch_policy(leader.context.meta)
             updated = request.apply(old.policy)
+            if old.is_half_full and lengthens_description(request, old.policy):
+                raise BadParameterError(
+                    "the record of all users, roles and grants is half full, and the rest is kept for new ones: "
+                    "send a description that is no longer than the stored one"
+                )
             leader.counts.check_policy(old.policy, updated)
             changed = await leader.ddl_lock.logged(old.changed(updated))
             await run(leader.context.meta, changed, (leader.guard,))

@@ -88,3 +88,12 @@ def test_a_further_key_is_read_only_for_ties_and_a_path_is_parsed_once(monkeypat
     for order in ([OrderKey(INTEGER), by_path], [by_path], [by_path]):
         preselect_rows(Scope(table, None), order, 1)
     assert parsed_counts == [20, ROW_COUNT]
+
+
+@pytest.mark.parametrize("descending", [False, True])
+def test_values_without_ties_lose_no_row_at_the_cutoff(descending: bool) -> None:
+    table = Table(random.Random(0))
+    table.columns[INTEGER] = Column(-np.arange(ROW_COUNT) if descending else np.arange(ROW_COUNT))
+    for limit in range(1, 8):
+        selected = preselect_rows(Scope(table, None), [OrderKey(INTEGER, descending)], limit)
+        assert selected[:limit].tolist() == list(range(limit))

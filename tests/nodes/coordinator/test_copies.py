@@ -7,8 +7,9 @@ from collections import Counter
 from itertools import product
 
 import pytest
+from msgspec.structs import replace
 
-from elanus.model.channel import ORIGIN
+from elanus.model.channel import ORIGIN, Position
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.nodes.coordinator.balance.copies import Copy, CopyState, SegmentCopies, ShardCopies, weigh
 from elanus.nodes.coordinator.balance.segment_balancer import SegmentNodes
@@ -173,3 +174,11 @@ def test_an_orphan_is_confirmed_by_a_second_check() -> None:
     assert copies.list_confirmed({Copy(10, 1)}) == []
     copies.suspect({Copy(10, 1)})
     assert copies.list_confirmed({Copy(10, 1), Copy(11, 1)}) == [(1, (10,))]
+
+
+def test_a_flush_of_deletes_outdates_the_loaded_copies() -> None:
+    copies, entry = SegmentCopies(), ENTRIES[10]
+    copies.note_loaded(1, [entry], MANIFEST)
+    flushed = replace(MANIFEST, flushed_through=Position(1, 5))
+    outdated = [copies.find_outdated(manifest, [entry], {10: (1,)}) for manifest in (MANIFEST, flushed)]
+    assert outdated == [{}, {1: [entry]}]

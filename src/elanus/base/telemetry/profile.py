@@ -281,3 +281,9 @@ def breakdown(profile: Stage) -> dict[str, float]:
     for one, share_ms in exclusive_ms(profile):
         totals[one.name] += share_ms
     return dict(sorted(totals.items(), key=lambda item: -item[1]))
+
+
+def without_shards(stage: Stage) -> Stage:
+    """Return only the proxy's stages. Those of shards count rows, segments and matches that row policies hide."""
+    children = () if stage.name == "call" else tuple(map(without_shards, stage.children))
+    return msgspec.structs.replace(stage, children=children)

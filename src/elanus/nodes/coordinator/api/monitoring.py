@@ -133,7 +133,7 @@ class StoreMonitor(Service):
         found = sorted(
             (one for response in responses.values() for one in reversed(response)), key=lambda one: -one.at_ms
         )
-        return tuple(map(self._with_collection_name, found[:SLOW_QUERIES_MAX]))
+        return tuple(map(self._with_collection, found[:SLOW_QUERIES_MAX]))
 
     async def recall_report(self) -> RecallReport:
         none: tuple[IndexRecall, ...] = ()
@@ -297,13 +297,15 @@ class StoreMonitor(Service):
                 open_error=leader.channels.open_errors.get(name, ""),
             )
 
-    def _with_collection_name(self, query: SlowQuery) -> SlowQuery:
-        """Give the query its collection's current name, by which access to it is decided."""
+    def _with_collection(self, query: SlowQuery) -> SlowQuery:
+        """Give the query its collection's current name and protection, by which access to it is decided."""
         catalog = self.leader.catalog
         stored = catalog.collections.get(int(query.collection_id))
         if stored is None or stored.record.state is not CollectionState.CREATED:
             return replace(query, dropped=True)
-        return replace(query, database=catalog.database_name(stored.record.database_id), collection=stored.record.name)
+        record = stored.record
+        database = catalog.database_name(record.database_id)
+        return replace(query, database=database, collection=record.name, is_protected=record.schema.is_protected)
 
 
 def _summed_requests(reports: Sequence[ProcessReport]) -> RequestCounts:

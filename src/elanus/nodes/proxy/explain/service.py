@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.telemetry.profile import Stage, record
+from elanus.base.telemetry.profile import record, without_shards
 from elanus.model.explain import WhyNot
 from elanus.model.requests import HybridSearchRequest, QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.nodes.protocols.explain import ExplainReply, ReadRequest
@@ -46,7 +46,7 @@ class Explainer:
         whole = root.finished()
 
         async def advised(entry: CollectionEntry) -> ExplainReply:
-            profile = _without_shards(whole) if entry.guard is not None and entry.guard.restricts else whole
+            profile = without_shards(whole) if entry.guard is not None and entry.guard.restricts else whole
             advice = await self._runtime.compute.run(advice_for, entry, profile, reply)
             return ExplainReply(reply=reply, encoded_profile=msgspec.msgpack.encode(profile), advice=advice)
 
@@ -55,10 +55,3 @@ class Explainer:
     async def why_not(self, request: SearchRequest, key: str) -> WhyNot:
         check_known_name(request)
         return await self._routes.with_entry(request, lambda entry: diagnose(self._reader, entry, request, key))
-
-
-def _without_shards(stage: Stage) -> Stage:
-    """Return only the proxy's stages. Those of shards count rows, segments and matches that row policies hide."""
-    return msgspec.structs.replace(
-        stage, children=() if stage.name == "call" else tuple(map(_without_shards, stage.children))
-    )

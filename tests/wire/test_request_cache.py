@@ -55,6 +55,7 @@ PARTS = (
     queries(101, *[floats(*range(700))] * 8),
     queries(101),
     queries(21, b"word"),
+    *(queries(kind, floats(1, 2)) for kind in (100, 103, 105, 300, 301, 302, 303, 305)),
     part(placeholder_group=b""),
     part(ids={"int_id": {"data": [7]}}),
     part(output_fields=["x", "y"]),
@@ -80,7 +81,9 @@ def outcome(decode: Any, data: bytes) -> Any:
 def _plain(value: Any) -> Any:
     if isinstance(value, Column):
         value = value.values
-    return (value.dtype, value.shape, value.tolist()) if isinstance(value, np.ndarray) else value
+    if not isinstance(value, np.ndarray):
+        return value
+    return value.dtype, value.shape, list(map(_plain, value)) if value.dtype == object else value.tolist()
 
 
 @settings(max_examples=200, deadline=None)
@@ -177,6 +180,7 @@ def test_searches_of_one_shape_may_differ_in_the_kind_of_their_queries() -> None
         queries(21, b"word"),
         queries(21, b"two", b"texts"),
         queries(104, floats(0, 1)),
+        queries(302, floats(1, 2)),
         queries(101, floats(1, 2)),
         queries(101, floats(1)),
     ]

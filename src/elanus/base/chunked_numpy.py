@@ -6,16 +6,20 @@ arithmetic release the GIL and need no chunking.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, AnyStr, Final, TypeVar
 
 import numpy as np
 import numpy.typing as npt
+
+T = TypeVar("T")
 
 REPEATED_ENTRIES: Final = 1 << 15
 """Output entries written per chunk. The repeats of a single value are never split."""
 REPEATED_VALUES: Final = 1 << 12
 """Input values read per chunk."""
+LISTED_VALUES: Final = 1 << 15
+COUNTED_CHARACTERS: Final = 1 << 19
 
 
 def repeat_in_chunks(values: npt.NDArray[Any], counts: npt.NDArray[np.integer[Any]]) -> npt.NDArray[Any]:
@@ -70,3 +74,40 @@ def copy_to_heap(data: memoryview) -> memoryview:
 def join_buffers(parts: Sequence[memoryview]) -> memoryview:
     """Concatenate one or more contiguous buffers. Unlike joining bytes, it releases the GIL."""
     return np.concatenate([np.frombuffer(part, np.uint8) for part in parts]).data.toreadonly()
+
+
+def weigh_marks(text: AnyStr, weights: Mapping[AnyStr, int]) -> int:
+    """Return the total weight of the single characters or bytes in `text` that have one."""
+    total = 0
+    for start in range(0, len(text), COUNTED_CHARACTERS):
+        for mark, weight in weights.items():
+            total += weight * text.count(mark, start, start + COUNTED_CHARACTERS)
+    return total
+
+
+def split_list(values: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Yield consecutive slices of a sequence, each short enough for one call that holds the GIL."""
+    for start in range(0, len(values), LISTED_VALUES):
+        yield values[start : start + LISTED_VALUES]
+
+
+def find_types(values: Sequence[object]) -> set[type]:
+    """Return the types of the values."""
+    if len(values) <= LISTED_VALUES:
+        return set(map(type, values))
+    return {kind for part in split_list(values) for kind in set(map(type, part))}
+
+
+def list_to_array(values: Sequence[Any], dtype: str) -> npt.NDArray[Any]:
+    """Compute `np.array(values, dtype)` in chunks."""
+    if len(values) <= LISTED_VALUES:
+        return np.array(values, dtype)
+    return np.concatenate([np.array(part, dtype) for part in split_list(values)])
+
+
+def copy_to_list(values: Any) -> list[Any]:
+    """Return the items of a 1-D array, or of a protobuf's repeated field, as Python objects."""
+    listed: list[Any] = []
+    for part in split_list(values):
+        listed += part.tolist() if isinstance(part, np.ndarray) else part
+    return listed

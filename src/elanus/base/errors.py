@@ -179,3 +179,16 @@ def check(condition: bool, message: str) -> None:
     """Raise `InvariantError` unless `condition`; stays on in production, unlike `assert`."""
     if not condition:
         raise InvariantError(message)
+
+
+QUOTED_CHARACTERS_MAX: Final = 8192
+MESSAGE_CHARACTERS_MAX: Final = 1 << 18
+"""The longest error message in a response. Many quote a name, which may be as long as a request."""
+
+
+def abbreviate(text: str, characters_max: int = QUOTED_CHARACTERS_MAX) -> str:
+    """Return a client's text for an error message: without its middle, if it is very long."""
+    if len(text) <= characters_max:
+        return text
+    half = characters_max // 2
+    return f"{text[:half]} … {text[-half:]}"

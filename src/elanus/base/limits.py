@@ -43,12 +43,21 @@ ROLE_COUNT_MAX: Final = 10
 # --- requests -------------------------------------------------------------------------------------------------------
 TOP_K_MAX: Final = 16384
 QUERY_COUNT_MAX: Final = 16384
+SUB_SEARCH_COUNT_MAX: Final = 1024
 RESULT_WINDOW_MAX: Final = 16384
 LARGE_TOP_K_MAX: Final = 1_000_000
 """Replaces `TOP_K_MAX` and `RESULT_WINDOW_MAX` in a collection with `query_mode=large_topk`."""
 QUERY_GROUP_COUNT_MAX: Final = 1_000_000
 PATH_COUNT_MAX: Final = 64
 """Dynamic keys and JSON paths in the groups and aggregates of one read. Each is a pass over the documents."""
+SORT_KEY_COUNT_MAX: Final = 1024
+AGGREGATE_COUNT_MAX: Final = 1024
+"""Aggregates of a query, or metrics of all levels of a search aggregation."""
+PREDICATE_COUNT_MAX: Final = 65536
+"""In the filter of a read. The event loop passes over them a few times for each segment."""
+OUTPUT_FIELD_COUNT_MAX: Final = 16384
+READ_OPTION_BYTES_MAX: Final = 4 * MIB
+"""All of a read but its queries, filter and template values. It holds JSON, which is parsed in single calls."""
 
 # --- log and growing data -------------------------------------------------------------------------------------------
 LOG_BATCH_BYTES_MAX: Final = 16 * MIB

@@ -19,6 +19,7 @@ import pyarrow as pa
 
 from elanus.base.chunked_numpy import distinct, repeat_in_chunks
 from elanus.base.errors import check
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.base.runtime.interfaces import Random
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.telemetry.profile import Span, stage
@@ -178,6 +179,7 @@ def plan_listing(tree: Tree, scope: Scope, few_rows: int) -> Listing | None:
 
 def _list_leaf(leaf: Leaf, lookup: Lookup, row_count: int) -> Rows:
     assert lookup.rows is not None
+    check_cancelled()
     with stage("predicate") as span:
         INDEXED.value += 1
         rows = lookup.rows()
@@ -232,6 +234,7 @@ def _true_rows(tree: Tree, scope: Scope) -> Mask:
 
 def _predicate(tree: Leaf | Not, lookup: Lookup | None, scope: Scope) -> Mask:
     """Evaluate one predicate through the index lookup, or else by a scan."""
+    check_cancelled()
     with stage("predicate") as span:
         mask = _scan(tree, scope) if lookup is None else run_lookup(tree, lookup, scope)
         if span is not None:

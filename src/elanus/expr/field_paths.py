@@ -5,17 +5,23 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable
+from itertools import islice
 from typing import Final, NamedTuple
 
-from elanus.base.limits import PATH_COUNT_MAX
+from elanus.base.limits import PATH_COUNT_MAX, SORT_KEY_COUNT_MAX
 from elanus.expr.binding.bound_tree import Exists
 from elanus.expr.errors import FilterError
 from elanus.expr.filters import parse_filter
+from elanus.expr.parsing.lexer import tokenize
+from elanus.expr.parsing.parser import NESTING_MAX
 from elanus.model.errors import BadParameterError
+from elanus.model.read_limits import check_count
 from elanus.model.reads import JsonPath
 from elanus.model.schema import CollectionSchema, FieldSchema
 
 _LISTED_NAME: Final = re.compile(r"""(?:\["(?:[^"\\]|\\.)*+"\]|\['(?:[^'\\]|\\.)*+'\]|[^,])++""")
+_NAME_TOKENS_MAX: Final = 2 * NESTING_MAX + 2
+"""A name or path is one token, apart from any parentheses around it."""
 
 
 class FieldPath(NamedTuple):
@@ -50,6 +56,8 @@ def resolve_name(schema: CollectionSchema, name: str, *, any_key: bool = False) 
             return FieldPath(field)
         return None if schema.dynamic is None else FieldPath(schema.dynamic, (name,))
     try:
+        if len(name) > _NAME_TOKENS_MAX and len(tokenize(name, _NAME_TOKENS_MAX)) > _NAME_TOKENS_MAX:
+            return None
         root = parse_filter(f"exists {name}", schema).root
     except FilterError:
         return None
@@ -70,7 +78,10 @@ def require_name(schema: CollectionSchema, name: str, use: str, *, any_key: bool
 
 def split_names(text: str) -> list[str]:
     """Split a list of names at the commas outside quoted keys."""
-    return [name.strip() for name in _LISTED_NAME.findall(text) if name.strip()]
+    names = (match[0].strip() for match in _LISTED_NAME.finditer(text))
+    listed = list(islice(filter(None, names), SORT_KEY_COUNT_MAX + 1))
+    check_count(len(listed), SORT_KEY_COUNT_MAX, "names to group by")
+    return listed
 
 
 def check_path_count(schema: CollectionSchema, names: Iterable[str]) -> None:

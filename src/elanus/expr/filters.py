@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import hashlib
+import pickle
 import re
-from collections.abc import Mapping, Sized
+from collections.abc import Collection, Mapping, Sized
 from contextlib import suppress
 from datetime import tzinfo
 from functools import lru_cache
@@ -16,6 +17,8 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from elanus.base.chunked_numpy import weigh_marks
+from elanus.base.errors import abbreviate
 from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Compute
@@ -40,6 +43,7 @@ from elanus.expr.key_lists import parse_key_list
 from elanus.expr.operators.sets import NumberSet, StringSet
 from elanus.expr.operators.timestamps import zone_of
 from elanus.expr.parsing.error_hints import hint
+from elanus.expr.parsing.lexer import tokenize
 from elanus.expr.parsing.literals import split_literals
 from elanus.expr.parsing.parse_tree import Node
 from elanus.expr.parsing.parser import parse
@@ -54,7 +58,8 @@ MEMO_TEXT_CHARACTERS_MAX: Final = 8192
 LONG_CHARACTERS_MAX: Final = 32 * MIB
 """The total characters, including templates, in the cache of longer filters.
 
-A read binds its filter at the proxy, the delegator and the query nodes, which may all be in one process.
+A read binds its filter at the proxy, the delegator and the query nodes, which may all be in one process. Its
+predicates and listed values count as the characters that would take as much memory.
 """
 LONG_ENTRIES_MAX: Final = 256
 _CHARACTER_US: Final = 2.0
@@ -63,6 +68,12 @@ _LISTED_CHARACTER_US: Final = 0.04
 _STRING_LISTS: Final = re.compile(r""""[^"]*"|'[^']*'|(\[(?:"[^"]*", ?)*"[^"]*"\])""")
 """A string, which is skipped, or such a list."""
 _TEMPLATE_VALUE_US: Final = 0.2
+_TOKEN_BYTES: Final = 400
+"""What a token takes with its share of the parse tree and of the bound tree."""
+_MARK_BYTES: Final = {",": 32, '"': 32, "'": 32, ".": 32, "\\": 128}
+"""The parts of one token: a comma for each item of a list, the marks of items that are Python objects, and escapes."""
+_TEXT_COPIES: Final = 4
+BYTES_PER_CHARACTER_MAX: Final = _TOKEN_BYTES + _TEXT_COPIES
 _FIELD_ID: Final = attrgetter("field_id")
 _IS_PRIMARY: Final = attrgetter("is_primary")
 
@@ -139,7 +150,12 @@ def _parse_cached(
     request.schema, request.templates = schema, templates or {}
     if len(text) + len(template_values) <= MEMO_TEXT_CHARACTERS_MAX:
         return cached_filter(request)
-    return _LONG_FILTERS.get(request) or _LONG_FILTERS.put(request, _bound(request), request.size)
+    bound = _LONG_FILTERS.get(request)
+    if bound is None:
+        bound = _bound(request)
+        size_bytes = weigh_marks(text, _MARK_BYTES) + _TOKEN_BYTES * bound.predicate_count
+        _LONG_FILTERS.put(request, bound, request.size + size_bytes // _TEXT_COPIES)
+    return bound
 
 
 async def parse_filter_offloaded(
@@ -162,8 +178,32 @@ def parsing_us(text: str, templates: Mapping[str, object] | None) -> float:
     if _LISTED_CHARACTER_US * len(text) < INLINE_US_MAX < cost_us and "\\" not in text:
         cost_us -= (_CHARACTER_US - _LISTED_CHARACTER_US) * _count_listed_characters(text)
     if templates:
-        cost_us += _TEMPLATE_VALUE_US * sum(len(value) for value in templates.values() if isinstance(value, Sized))
+        cost_us += _TEMPLATE_VALUE_US * _count_values(templates.values())
     return cost_us
+
+
+def _count_values(values: Collection[object]) -> int:
+    """Count these template values and their elements, at least until they are too many for the event loop."""
+    count = len(values)
+    for value in values:
+        if _TEMPLATE_VALUE_US * count > INLINE_US_MAX:
+            break
+        if isinstance(value, list) and value and isinstance(value[0], list):
+            count += _count_values(value)
+        elif isinstance(value, Sized):
+            count += len(value)
+    return count
+
+
+def estimate_parsed_bytes(text: str, bytes_max: int) -> int:
+    """Estimate the memory of a filter while it is parsed and bound, but stop counting above `bytes_max`."""
+    size_bytes = _TEXT_COPIES * len(text) + weigh_marks(text, _MARK_BYTES)
+    if size_bytes > bytes_max:
+        return size_bytes
+    try:
+        return size_bytes + _TOKEN_BYTES * len(tokenize(text, (bytes_max - size_bytes) // _TOKEN_BYTES))
+    except FilterError:  # The parser ends at the same place, with no more than the tokens before it.
+        return size_bytes
 
 
 @lru_cache(maxsize=1)  # Each role of the process asks in turn.
@@ -188,6 +228,7 @@ def parsed_tree(text: str) -> Node | None:
 
 def _bound(request: _Request) -> Filter:
     (text, _, timezone, casts, template_values), schema = request, request.schema
+    templates, request.templates = request.templates, {}  # The request stays in a cache, as the key.
     zone = zone_of(timezone)
     identity = f"{schema.name}\0{schema.version}\0{timezone}\0{casts}\0"
     if len(text) + len(template_values) > MEMO_TEXT_CHARACTERS_MAX:
@@ -199,17 +240,27 @@ def _bound(request: _Request) -> Filter:
     try:
         if not text.isascii():
             require_unicode(text)
-        if (term := _bind_text(text, schema, request.templates, zone, casts)) is None:
+        if (term := _bind_text(text, schema, templates, zone, casts)) is None:
             return Filter(text, None, frozenset(), identity)
     except UnknownFunctionError as error:
         raise UnknownFunctionError(error.message, hint(text, error.message)) from error
     except FilterError as error:
-        reason = f"cannot parse expression: {_printable(text)}, error: {error.reason}"
-        raise FilterError(reason, error.advice or hint(text, error.reason)) from error
+        cause = abbreviate(error.reason)
+        reason = f"cannot parse expression: {_printable(abbreviate(text))}, error: {cause}"
+        raise FilterError(reason, error.advice or hint(text, cause)) from error
     predicate = _predicate(term, text)
     read = () if predicate.tree is None else operands(predicate.tree)
     key = identity if predicate.sample is None else None
-    bound = Filter(text, predicate.tree, frozenset(map(_FIELD_ID, read)), key, predicate.sample, predicate.elements)
+    bound = Filter(
+        text,
+        predicate.tree,
+        frozenset(map(_FIELD_ID, read)),
+        key,
+        predicate.sample,
+        predicate.elements,
+        None,
+        len(read),
+    )
     primary = next(filter(_IS_PRIMARY, read), None)
     return bound if primary is None else msgspec.structs.replace(bound, keys=named_values(bound, primary.field_id))
 
@@ -279,19 +330,19 @@ def _predicate(term: Term, text: str) -> Predicate:
             return term
         case Constant(bool() as value):
             return Predicate(None if value else Always(False))
-    reason = f"predicate is not a boolean expression: {text}, data type: {label(term)}"
+    reason = f"predicate is not a boolean expression: {abbreviate(text)}, data type: {label(term)}"
     raise FilterError(reason, hint(text, reason))
 
 
 def template_key(templates: Mapping[str, object]) -> bytes:
     """Return a cache key for the template values and their types.
 
-    Values that cannot be encoded get a key too long for the cache; binding then rejects them with the reason.
+    Binding rejects the values that MessagePack cannot encode, but only those that the filter uses.
     """
     try:
         return msgspec.msgpack.encode(dict(templates), enc_hook=_plain, order="deterministic") if templates else b""
     except (OverflowError, UnicodeEncodeError, FilterError):
-        return b"\0" * (MEMO_TEXT_CHARACTERS_MAX + 1)
+        return pickle.dumps(dict(templates))
 
 
 def _plain(value: object) -> Any:

@@ -28,6 +28,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.index.calibrate import SAMPLE_SEED
 from elanus.index.columns.vector_arrays import (
     BLOCK_FLOATS,
@@ -229,6 +230,7 @@ class SignCodeIndex(PlanningIndex):
         with np.errstate(all="ignore"):
             prepared = prepare(query, INNER_METRICS[self.metric])
             for start in range(0, len(prepared), QUERY_LANES):
+                check_cancelled()
                 table = self._build_table(prepared[start : start + QUERY_LANES])
                 if KERNEL.entries:
                     codes = self._signs, self._signs.shape[1], self._terms, self._bounds

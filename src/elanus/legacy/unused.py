@@ -83,3 +83,6 @@ def run_at_lowest_priority(call: Callable[[], object]) -> None:
         call()
 
     run_in_threads((lambda: None, lowered))
+
+
+ANALYZED_BYTE_COST = 500

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from itertools import accumulate, count, filterfalse
+from itertools import count, filterfalse
 from typing import Any, Final, NamedTuple
 
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.model.errors import BadParameterError
 
 _TOKEN: Final = re.compile(
     r"""[rR](?:"[^"]*"|'[^']*')
-    | "[^"\\]*(?:\\.[^"\\]*)*" | '[^'\\]*(?:\\.[^'\\]*)*'
-    | \{\s*(?P<template>[A-Za-z_]\w*)\s*\}
+    | "[^"\\]*+(?:\\.[^"\\]*+)*+" | '[^'\\]*+(?:\\.[^'\\]*+)*+'
+    | \{\s*+(?P<template>[A-Za-z_]\w*+)\s*+\}
     | (?P<name>[A-Za-z_]\w*)
     | (?P<opening>\() | (?P<closing>\)) | (?P<quote>["'])""",
     re.VERBOSE | re.ASCII,
@@ -43,20 +44,24 @@ def join_filters(shared: TemplatedFilter, own: TemplatedFilter) -> TemplatedFilt
     own_names = {token["template"] for token in own_tokens}
     renamed = _rename_templates(shared, shared_tokens, own_names | own.templates.keys())
     texts = [renamed.text, own.text]
-    if any(token["name"] and token["name"].lower() in _LIMITERS for token in shared_tokens):
+    if any(token["name"] for token in shared_tokens):
         texts.reverse()
     return TemplatedFilter(" and ".join(f"({text})" for text in texts), own.templates | renamed.templates)
 
 
 def _scan_balanced(text: str) -> list[re.Match[str]]:
-    """Return the tokens of a filter that cannot reach beyond parentheses around it, as `a) or (b` would."""
+    """Return a filter's placeholders and limiters, if it cannot reach beyond parentheses around it like `a) or (b`."""
     tokens = []
+    depth = lowest_depth = 0
     for token in _TOKEN.finditer(text):
+        check_cancelled()
         if token["quote"]:
             raise BadParameterError(f"a string in a filter does not end: it starts at character {token.start()}")
-        tokens.append(token)
-    depths = list(accumulate((bool(token["opening"]) - bool(token["closing"]) for token in tokens), initial=0))
-    if min(depths) < 0 or depths[-1]:
+        depth += bool(token["opening"]) - bool(token["closing"])
+        lowest_depth = min(lowest_depth, depth)
+        if token["template"] or (token["name"] and token["name"].lower() in _LIMITERS):
+            tokens.append(token)
+    if lowest_depth < 0 or depth:
         raise BadParameterError("the parentheses of a filter do not match")
     return tokens
 

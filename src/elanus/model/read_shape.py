@@ -17,10 +17,13 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.errors import InvariantError
+from elanus.base.limits import KIB
 from elanus.model.reads import ShardRead
 from elanus.model.requests import QueryRequest, SearchRequest
 
 ReadShape = NewType("ReadShape", bytes)
+CACHED_SHAPE_BYTES_MAX: Final = 64 * KIB
+"""The plan of a larger shape is not cached."""
 
 _FILTER: Final = ("filter", "templates")
 _CALLER: Final = ("principal", "skip_rls", "skip_denied_to")
@@ -60,7 +63,11 @@ _encode: Final = msgspec.msgpack.Encoder(enc_hook=_count_values).encode
 
 def shape_of(read: SearchRequest | QueryRequest | ShardRead) -> ReadShape:
     """Return a value that is equal for reads that differ only in their arguments."""
-    fields = _SHAPE_FIELDS[type(read)](read)
+    return encode_shape(_SHAPE_FIELDS[type(read)](read))
+
+
+def encode_shape(fields: object) -> ReadShape:
+    """Encode parts of a request, with the length of each array in place of its values."""
     try:
         return ReadShape(_encode(fields))
     except (OverflowError, UnicodeEncodeError):  # A JSON path may hold a huge index or a lone surrogate.

@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from elanus.base.process.memory_budget import NO_BUDGET, MemoryBudget
 from elanus.base.runtime.interfaces import Compute, Random
 from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.profile import new_stage
@@ -41,7 +42,7 @@ class SegmentExecutor:
 
     The executor owns the cache of filter results and other derived data (`masks`), and the interim graph indexes
     (`graphs`). A request may spend `inline_us_max` microseconds of estimated work on the event loop. With
-    `checks_plans`, each cached plan is compared with a fresh one.
+    `checks_plans`, each cached plan is compared with a fresh one. Sorting and aggregating are charged to `memory`.
     """
 
     def __init__(
@@ -53,7 +54,9 @@ class SegmentExecutor:
         inline_us_max: float = INLINE_US_MAX,
         checks_plans: bool = False,
         thresholds: Thresholds = DEFAULT_THRESHOLDS,
+        memory: MemoryBudget = NO_BUDGET,
     ) -> None:
+        self._memory = memory
         self.checks_plans = checks_plans
         self._compute = compute
         self.threads = threads
@@ -85,7 +88,15 @@ class SegmentExecutor:
         vector = read.vector
         if vector is None:
             plan_class = SegmentQueryPlan if read.terms is None else TermCountPlan
-            return plan_class(readers, read=read, schema=schema, filter=filter_, visibility=visibility, masking=masking)
+            return plan_class(
+                readers,
+                read=read,
+                schema=schema,
+                filter=filter_,
+                visibility=visibility,
+                masking=masking,
+                memory=self._memory,
+            )
         may_be_on_disk = self.vectors_exceed_memory and any(map(_may_be_on_disk, readers))
         plan = SegmentSearchPlan(
             readers,

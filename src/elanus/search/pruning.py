@@ -122,7 +122,7 @@ class SegmentRanges:
 
     def needed(self, filter_: Filter | None) -> Sequence[SegmentEntry]:
         """Return the segments in which a row may match."""
-        if filter_ is None or filter_.root is None:
+        if filter_ is None or filter_.root is None or filter_.is_long:
             return self._entries
         cached = self._needed.peek(filter_.cache_key)
         if cached is not None:

@@ -1,10 +1,11 @@
 """Bounds the memory of a read's results, which are sized before their fields are copied out of the segments.
 
-Three rules keep the working set within a small multiple of the answer:
+Four rules keep the working set within a small multiple of the answer:
 
 - An answer above the read's limit is refused before it is built (`check_response_size`).
 - A search of many queries runs in chunks of queries (`query_chunks`).
 - The results of many segments are merged as they arrive, not all at the end (`plan.filtering`).
+- A step that takes a multiple of its rows, such as a sort by many keys, is charged (`read_limits.claim_memory`).
 
 Reads of at most `SMALL_ROWS` rows skip the sizing.
 """

@@ -40,6 +40,9 @@ WORD_CACHE_MAX: Final = 1 << 14
 """The size of each analyzer's cache of filtered words from short texts."""
 ANALYZERS_MAX: Final = 128
 """The size of the cache of analyzers by parameters."""
+LONG_ANALYZERS_MAX: Final = 4
+_SHORT_CHARACTERS_MAX: Final = 1 << 16
+"""Analyzers with longer parameters have a small cache of their own, since anyone may send them to `run_analyzer`."""
 
 
 class Analyzer:
@@ -117,16 +120,20 @@ def make_analyzer(parameters: Parameters | str | None = None) -> Analyzer:
 
     Equal parameters return the same object. Raises AnalyzerError if they are invalid.
     """
-    return _cached_analyzer(msgspec.json.encode(decode_parameters(parameters), order="deterministic").decode())
+    text = msgspec.json.encode(decode_parameters(parameters), order="deterministic").decode()
+    return _cached_analyzer(text) if len(text) <= _SHORT_CHARACTERS_MAX else _cached_long_analyzer(text)
 
 
-@lru_cache(maxsize=ANALYZERS_MAX)
-def _cached_analyzer(parameters: str) -> Analyzer:
+def _build_analyzer(parameters: str) -> Analyzer:
     described = decode_parameters(parameters)
     tokenizer, filters = (
         _builtin_analyzer(described) if "type" in described or not described else _custom_analyzer(described)
     )
     return Analyzer(tokenizer, filters, parameters)
+
+
+_cached_analyzer: Final = lru_cache(ANALYZERS_MAX)(_build_analyzer)
+_cached_long_analyzer: Final = lru_cache(LONG_ANALYZERS_MAX)(_build_analyzer)
 
 
 _WHOLE: Final[Mapping[str, Callable[[], tuple[Tokenizer, list[TokenFilter]]]]] = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from elanus.base.errors import Action, ElanusError
+from elanus.base.errors import MESSAGE_CHARACTERS_MAX, Action, ElanusError, abbreviate
 from elanus.model.errors import CollectionNotFoundError
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
@@ -47,11 +47,12 @@ def legacy_code(code: int) -> int:
 
 def status_of(error: ElanusError) -> Any:
     """Return the `Status` for an error."""
+    message = abbreviate(error.message, MESSAGE_CHARACTERS_MAX)
     status = messages().Status(
         code=error.code,
         error_code=legacy_code(error.code),
-        reason=error.message,
-        detail=error.message,
+        reason=message,
+        detail=message,
         retriable=error.action is Action.RETRY,
     )
     if error.action is Action.FIX_REQUEST:
@@ -68,8 +69,8 @@ def internal_status() -> Any:
 
 def missing_collection_text(request: CollectionRequest) -> str:
     """Return Milvus's message for a DescribeCollection of a collection that does not exist."""
-    name = request.collection or request.collection_id
-    return f"can't find collection[database={request.database or DEFAULT_DATABASE}][collection={name}]"
+    name = abbreviate(request.collection) or request.collection_id
+    return f"can't find collection[database={abbreviate(request.database) or DEFAULT_DATABASE}][collection={name}]"
 
 
 def describe_status_of(request: CollectionRequest | None, error: ElanusError) -> Any:

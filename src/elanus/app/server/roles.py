@@ -156,6 +156,7 @@ class Roles:
             inline_us_max=context.inline_us_max,
             checks_plans=context.checks_plans,
             thresholds=context.runtime.thresholds,
+            memory=context.runtime.memory,
         )
         derived = self.execution.masks
         derived.set_budget(context.runtime.memory.limit_bytes)

@@ -7,7 +7,8 @@ hide memory. As usage rises, the server acts in this order:
 1. Above `RECLAIM_SHARE`, caches are evicted, then the largest growing segments are flushed (`start_reclaim`).
 2. Background tasks wait until they fit below `BACKGROUND_SHARE` (`nodes/data/memory.py`).
 3. Requests queue until they fit below `REQUEST_SHARE` (`reserve`); writes queue in `nodes/streaming/backpressure.py`.
-4. A request that has waited for `QUEUE_TIMEOUT_S` is refused with `MemoryFullError`.
+4. A request that has waited for `QUEUE_TIMEOUT_S` is refused with `MemoryFullError`. So is, at once, a large step of a
+   running request that does not fit (`claim`).
 
 Not thread-safe: call it on the event loop.
 """
@@ -16,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from enum import Enum
 from operator import call
 from typing import Final, NamedTuple, Protocol
@@ -184,6 +185,20 @@ class MemoryBudget:
         with self.charge(Consumer.REQUESTS, size_bytes):
             yield
 
+    @property
+    def step_bytes_max(self) -> int:
+        """The largest `claim` that is never refused. Work that can run in chunks makes them this large."""
+        return int(BUFFER_SHARE * self.limit_bytes) or 1 << 62
+
+    def claim(self, size_bytes: int) -> AbstractContextManager[None]:
+        """Hold memory whose size a request learns while it runs. It never waits, so it may be nested in a reservation.
+
+        Raises MemoryFullError if it exceeds `step_bytes_max`, and there is no room now.
+        """
+        if size_bytes > self.step_bytes_max and not self.free_space(size_bytes, REQUEST_SHARE):
+            raise self.refusal(size_bytes)
+        return self.charge(Consumer.REQUESTS, size_bytes)
+
     def refusal(self, size_bytes: int = 0) -> MemoryFullError:
         """Return the error for a request that does not fit. It names the consumers, largest first."""
         held = self.consumers()
@@ -228,3 +243,7 @@ class AdmissionQueue:
                     await clock.sleep(MEASURE_INTERVAL_S)
         finally:
             self._length -= 1
+
+
+NO_BUDGET: Final = MemoryBudget()
+"""The default of callers that pass none."""

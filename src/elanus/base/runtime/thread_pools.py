@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from elanus.base.errors import OverloadedError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.call_queue import CallQueue, ThreadQueue
+from elanus.base.runtime.cancellation import RUNNING
 from elanus.base.runtime.core_reservation import LONG_WORK, LOW_PRIORITY_THREAD_NAME, set_time_slice
 from elanus.base.runtime.tasks import settle
 
@@ -76,8 +77,8 @@ class ThreadPool:
     async def run(self, function: Callable[..., T], *arguments: Any) -> T:
         """Run `function` on a thread of the pool.
 
-        Cancelling the caller does not stop a call that has started; a queued call is skipped. Raises OverloadedError if
-        POOL_PENDING_MAX calls are pending or the pool is closed.
+        Cancelling the caller skips a queued call, and stops a running one only at a `check_cancelled`. Raises
+        OverloadedError if POOL_PENDING_MAX calls are pending or the pool is closed.
         """
         if self._closed or self._pending >= POOL_PENDING_MAX:
             raise OverloadedError(f"{self._name}: {'closed' if self._closed else 'too many calls are queued'}")
@@ -119,8 +120,9 @@ class ThreadPool:
         while (call := self._calls.get()) is not None:
             loop, outcomes = call.loop, []
             if not call.future.cancelled():
+                RUNNING.is_cancelled = call.future.cancelled
                 outcomes.append((call.future, _perform(call.function, call.arguments, initialize)))
-                initialize = None
+                RUNNING.is_cancelled = initialize = None
             self._unfinished.discard(call.future)
             del call  # Before the woken loop can take this thread's core.
             try:

@@ -13,7 +13,9 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from elanus.base.chunked_numpy import copy_to_list
 from elanus.base.lru import LruCache
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.expr.binding import type_rules
 from elanus.expr.binding.bound_tree import (
     Always,
@@ -58,7 +60,7 @@ from elanus.model.types import DataType
 
 DEPTH_MAX: Final = 180
 
-_BLANKS: Final = re.compile(r"""("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')|\s+""")
+_BLANKS: Final = re.compile(r"""("(?:[^"\\]++|\\.)*+"?|'(?:[^'\\]++|\\.)*+'?)|\s+""")
 
 _MERGED_SET_MAX: Final = 4096
 """A larger IN list is not merged with the other terms of an OR, since that converts it to Python values."""
@@ -112,6 +114,7 @@ class _Binder:
 
     def term(self, node: parse_tree.Node) -> Term:
         """Bind one node."""
+        check_cancelled()
         self._depth += 1
         if self._depth > DEPTH_MAX:
             raise FilterError(f"expression nests deeper than {DEPTH_MAX} levels")
@@ -129,7 +132,7 @@ class _Binder:
             case parse_tree.Literal():
                 return Constant(node.value)
             case parse_tree.ListLiteral():
-                return Constant(node.values.tolist() if isinstance(node.values, np.ndarray) else node.values)
+                return Constant(copy_to_list(node.values) if isinstance(node.values, np.ndarray) else node.values)
             case parse_tree.ListNode():
                 return Constant([self._list_item(item) for item in node.items])
             case parse_tree.Template():

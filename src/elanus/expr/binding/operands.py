@@ -11,6 +11,8 @@ from typing import Any, Final, TypeAlias
 import msgspec
 import numpy as np
 
+from elanus.base.chunked_numpy import LISTED_VALUES, split_list
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.expr.binding.bound_tree import MatchElements, Operand, OperandKind, Tree
 from elanus.expr.binding.constant_folding import type_of
 from elanus.expr.errors import FilterError
@@ -217,12 +219,15 @@ def _plain(value: object) -> Any:
     if isinstance(value, str):
         return value if value.isascii() else require_unicode(value)
     if isinstance(value, list | tuple):
+        if len(value) > LISTED_VALUES:
+            return [item for part in split_list(value) for item in _plain(part)]
         kinds = set(map(type, value))
         if kinds == {str}:
             require_unicode("".join(value))
             return list(value)
         if kinds == {int} and min(value) >= INT64_MIN and max(value) <= INT64_MAX:
             return list(value)
+        check_cancelled()
         return [_plain(item) for item in value]
     raise FilterError("expression elements can only be scalars")
 

@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.chunked_numpy import copy_to_list, find_types
 from elanus.expr.binding.bound_tree import (
     Arithmetic,
     Between,
@@ -253,7 +254,7 @@ def membership(operand: Operand, listed: list[Any] | npt.NDArray[np.int64]) -> T
     kind = operand.value_type
     if isinstance(listed, np.ndarray) and not operand.is_array and (kind.is_number or kind is DataType.JSON):
         return InSet(operand, NumberSet.of(listed, NUMPY_DTYPES[kind] if kind.is_floating else "<i8"))
-    values: list[Any] = listed.tolist() if isinstance(listed, np.ndarray) else listed
+    values: list[Any] = copy_to_list(listed) if isinstance(listed, np.ndarray) else listed
     if operand.is_array and values:
         raise FilterError(f"value '{format_constant(values[0])}' in list cannot be casted to {kind.label}")
     if kind is DataType.JSON:
@@ -272,7 +273,7 @@ def membership(operand: Operand, listed: list[Any] | npt.NDArray[np.int64]) -> T
 
 def all_fit(values: list[Any], kind: DataType) -> bool:
     """Return whether all values are valid for a field of this type."""
-    kinds = set(map(type, values))
+    kinds = find_types(values)
     if kind.is_number:
         return kinds <= ({int} if kind.is_integer else {int, float})
     return kinds <= ({str} if kind.is_string else {bool})

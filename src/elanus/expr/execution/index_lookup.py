@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
 
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.base.telemetry.metrics import METRICS
 from elanus.expr.binding.bound_tree import (
     Always,
@@ -91,6 +92,7 @@ def lookup_of(tree: Tree, scope: Scope) -> Lookup | None:
     is_negated = isinstance(tree, Not) or (isinstance(tree, Compare) and tree.operator == "!=")
     leaf: Any = normalize_for_lookup(tree).leaf if is_negated else tree
     if tree not in scope.lookups:
+        check_cancelled()
         scope.lookups[tree] = find_lookup(leaf, scope.source)
     lookup: Lookup | None = scope.lookups[tree]
     if lookup is None or lookup.cost < scope.count:  # No scan costs less.

@@ -11,7 +11,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.chunked_numpy import distinct
+from elanus.base.chunked_numpy import distinct, list_to_array
 from elanus.model.columns import Mask
 
 EXACT_MAX: Final = 1 << 53
@@ -44,7 +44,7 @@ class NumberSet:
     def of(values: Iterable[int | float] | npt.NDArray[np.int64], dtype: str) -> NumberSet:
         """Build the set of `values`, cast to `dtype`."""
         if not isinstance(values, np.ndarray):
-            values = np.array(list(values), "<f8" if dtype.startswith("<f") else dtype)
+            values = list_to_array(list(values), "<f8" if dtype.startswith("<f") else dtype)
         with np.errstate(over="ignore"):
             # Cast through float64, as a single constant would be.
             members = distinct(values.astype("<f8").astype(dtype) if dtype.startswith("<f") else values.astype(dtype))

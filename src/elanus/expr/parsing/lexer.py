@@ -9,6 +9,8 @@ other threads can run in between.
 from __future__ import annotations
 
 import re
+import sys
+from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -16,23 +18,24 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.limits import JSON_DEPTH_MAX
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.expr.errors import FilterError
 
 INT64_MIN: Final = -(1 << 63)
 INT64_MAX: Final = (1 << 63) - 1
 
 _ESCAPE = r"""\\(?:['"?abfnrtv\\]|[0-3][0-7]{2}|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8})"""
-_STRING = rf"""(?:"[^"\\\r\n]*(?:{_ESCAPE}[^"\\\r\n]*)*"|'[^'\\\r\n]*(?:{_ESCAPE}[^'\\\r\n]*)*')"""
-_NAME = r"(?:\$meta(?![A-Za-z0-9_])|[A-Za-z_][A-Za-z0-9_]*)"
+_STRING = rf"""(?:"[^"\\\r\n]*+(?:{_ESCAPE}[^"\\\r\n]*+)*+"|'[^'\\\r\n]*+(?:{_ESCAPE}[^'\\\r\n]*+)*+')"""
+_NAME = r"(?:\$meta(?![A-Za-z0-9_])|[A-Za-z_][A-Za-z0-9_]*+)"
 _MASTER = re.compile(
-    rf"""[ \t\r\n]*(?:
+    rf"""[ \t\r\n]*+(?:
       (?P<raw>[rR](?:"[^"\r\n]*"|'[^'\r\n]*'))
-    | (?P<path>{_NAME}(?:\[(?:{_STRING}|[0-9]+)\])+)
+    | (?P<path>{_NAME}(?:\[(?:{_STRING}|[0-9]++)\]){{1,{JSON_DEPTH_MAX + 1}}}+)
     | (?P<isnull>is[ ]null(?![A-Za-z0-9_])|IS[ ]NULL(?![A-Za-z0-9_]))
     | (?P<isnotnull>is[ ]not[ ]null(?![A-Za-z0-9_])|IS[ ]NOT[ ]NULL(?![A-Za-z0-9_]))
     | (?P<name>{_NAME})
-    | (?P<float>0[xX](?:[0-9a-fA-F]+\.?[0-9a-fA-F]*|\.[0-9a-fA-F]+)[pP][+-]?[0-9]+
-        | (?:[0-9]+\.[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)? | [0-9]+[eE][+-]?[0-9]+)
+    | (?P<float>0[xX](?:[0-9a-fA-F]++\.?[0-9a-fA-F]*+|\.[0-9a-fA-F]++)[pP][+-]?[0-9]+
+        | (?:[0-9]++\.[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)? | [0-9]++[eE][+-]?[0-9]+)
     | (?P<int>0[xX][0-9a-fA-F]+|0[bB][01]+|0[0-7]*|[1-9][0-9]*)
     | (?P<string>{_STRING})
     | (?P<part>\$\[[ \t]*[A-Za-z_][A-Za-z0-9_]*[ \t]*\])
@@ -56,7 +59,7 @@ _CHAIN: Final = re.compile(
 _CHAIN_TEXT_MIN: Final = 1 << 10
 """Filters at least this long are checked for chains of equalities."""
 _CHUNK_CHARACTERS: Final = 1 << 15
-"""Characters of an integer list decoded per chunk."""
+"""Characters of a list of numbers decoded per chunk."""
 _INTEGERS = msgspec.json.Decoder(list[int])
 _STRINGS = msgspec.json.Decoder(list[str])
 _JSON_CHARACTERS_MAX: Final = 1 << 18
@@ -93,11 +96,12 @@ def syntax_error(text: str, position: int, message: str) -> FilterError:
     return FilterError(f"line {line}:{column} {message}")
 
 
-def tokenize(text: str) -> list[Token]:
-    """Return all tokens of `text`, followed by one `end` token."""
+def tokenize(text: str, count_max: int = sys.maxsize) -> list[Token]:
+    """Return all tokens of `text`, followed by one `end` token; or only the first ones, if it has over `count_max`."""
     tokens: list[Token] = []
     position = 0
-    while True:
+    while len(tokens) <= count_max:
+        check_cancelled()
         match = _MASTER.match(text, position)
         if match is None:
             raise _unrecognised(text, position)
@@ -120,6 +124,7 @@ def tokenize(text: str) -> list[Token]:
                     token = chain
         tokens.append(token)
         position = token.end
+    return tokens
 
 
 def _ends_with_equality(tokens: list[Token]) -> bool:
@@ -252,11 +257,11 @@ def _plain_list(text: str, start: int) -> Token | None:
     """Match a list of plain literals at `start` as one token, or return None to use the general path."""
     first = text[start + 1 : start + 2]
     if first and first in "-0123456789":
-        end = text.find("]", start)
+        end = _find_list_end(text, start)
         if end < 0:
             return None
         values: Any = None if end - start < _CHUNK_CHARACTERS else _integers(text, start + 1, end)
-        values = _numbers(text[start : end + 1]) if values is None else values
+        values = _numbers(text, start + 1, end) if values is None else values
         return None if values is None else Token("list", values, start, end + 1)
     if first == '"' and (token := _decode_strings(text, start)) is not None:
         return token
@@ -269,11 +274,17 @@ def _plain_list(text: str, start: int) -> Token | None:
     return Token("list", strings, start, position + 1) if strings and text[position : position + 1] == "]" else None
 
 
+def _find_list_end(text: str, start: int) -> int:
+    """Return where the bracket at `start` is closed, or -1 if another opens first. So no text is searched twice."""
+    following = text.find("[", start + 1)
+    return text.find("]", start, len(text) if following < 0 else following)
+
+
 def _decode_strings(text: str, start: int) -> Token | None:
     """Match a list of strings that is also JSON, and has neither escapes nor brackets in them; or return None."""
-    end = text.find("]", start, start + _JSON_CHARACTERS_MAX) + 1
-    listed = text[start:end]
-    if "\\" in listed:
+    end = _find_list_end(text, start) + 1
+    listed = text[start:end] if end - start <= _JSON_CHARACTERS_MAX else ""
+    if not listed or "\\" in listed:
         return None
     try:
         return Token("list", _STRINGS.decode(listed), start, end)
@@ -281,30 +292,37 @@ def _decode_strings(text: str, start: int) -> Token | None:
         return None
 
 
+def _split_items(text: str, start: int, stop: int) -> Iterator[str]:
+    """Yield the comma-separated items of text[start:stop] as JSON arrays of about `_CHUNK_CHARACTERS`."""
+    while start <= stop:
+        comma = text.find(",", start + _CHUNK_CHARACTERS, stop - 1)
+        end = stop if comma < 0 else comma
+        yield f"[{text[start:end]}]"
+        start = end + 1
+
+
 def _integers(text: str, start: int, stop: int) -> npt.NDArray[np.int64] | None:
     """Parse the comma-separated integers in text[start:stop]; return None if there is anything else."""
-    chunks = []
-    while start < stop:
-        comma = text.find(",", start + _CHUNK_CHARACTERS, stop)
-        end = stop if comma < 0 else comma
-        try:
-            chunks.append(np.array(_INTEGERS.decode(f"[{text[start:end]}]"), np.int64))
-        except (msgspec.DecodeError, OverflowError):
-            return None
-        start = end + 1
-    return np.concatenate(chunks)
-
-
-def _numbers(body: str) -> list[Any] | None:
-    if '"' in body or "n" in body or "t" in body:
-        return None
     try:
-        values = msgspec.json.decode(body)
-    except msgspec.DecodeError:
+        return np.concatenate([np.array(_INTEGERS.decode(part), np.int64) for part in _split_items(text, start, stop)])
+    except (msgspec.DecodeError, OverflowError):
         return None
-    kinds = set(map(type, values))
-    if not kinds <= {int, float}:
-        return None
-    if int in kinds and not (min(values) >= INT64_MIN and max(values) <= INT64_MAX):
-        return None
-    return list(values)
+
+
+def _numbers(text: str, start: int, stop: int) -> list[Any] | None:
+    """Like `_integers`, for any numbers."""
+    numbers = []
+    for part in _split_items(text, start, stop):
+        if '"' in part or "n" in part or "t" in part:
+            return None
+        try:
+            values = msgspec.json.decode(part)
+        except msgspec.DecodeError:
+            return None
+        kinds = set(map(type, values))
+        if not kinds or not kinds <= {int, float}:
+            return None
+        if int in kinds and not (min(values) >= INT64_MIN and max(values) <= INT64_MAX):
+            return None
+        numbers += values
+    return numbers

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.expr.errors import FilterError
 from elanus.expr.parsing.lexer import INT64_MAX, Token, out_of_range, syntax_error, tokenize
 from elanus.expr.parsing.parse_tree import (
@@ -78,6 +79,7 @@ class _Parser:
 
     def expression(self, floor: int) -> Node:
         """Parse the longest expression whose operators have a precedence of at least `floor`."""
+        check_cancelled()
         self._depth += 1
         if self._depth > NESTING_MAX:
             raise FilterError(f"expression nests deeper than {NESTING_MAX} levels")

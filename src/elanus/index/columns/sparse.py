@@ -22,13 +22,17 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from elanus.base.errors import InvariantError
+from elanus.base.process.memory_budget import NO_BUDGET, MemoryBudget
 from elanus.index.columns.whole_query_scan import ScoredRows
 from elanus.index.contract import Floats, Rows
 from elanus.model.channel import HASHED_BYTES_MAX
+from elanus.model.read_limits import check_request_bytes
 from elanus.model.types import Metric
 
 ENTRY_BYTES: Final = 8
 """The size, in bytes, of one entry of a sparse vector: a uint32 dimension and a float32 weight."""
+PACKED_COPIES: Final = 4
+"""The copies of packed queries that exist at once while they are weighted and searched."""
 PADDING: Final = (1 << 32) - 1
 """The dimension that pads packed sparse queries to equal length. No vector can have it."""
 ROW_NS: Final = 4.0
@@ -195,9 +199,15 @@ def query_terms(query: np.ndarray) -> tuple[Dimensions, Floats]:
     return values[::2].copy(), values[1::2].copy().view(np.float32)
 
 
-def pack_sparse_queries(queries: Sequence[bytes]) -> npt.NDArray[np.uint32]:
-    """Pack sparse queries into one padded array. Each query's length must be a multiple of `ENTRY_BYTES`."""
+def pack_sparse_queries(queries: Sequence[bytes], memory: MemoryBudget = NO_BUDGET) -> npt.NDArray[np.uint32]:
+    """Pack sparse queries into one padded array. Each query's length must be a multiple of `ENTRY_BYTES`.
+
+    Each query grows to the longest. Raises RequestError if no request may have the `memory` to search them then.
+    """
     width = max(map(len, queries), default=0)
+    check_request_bytes(
+        memory, PACKED_COPIES * width * len(queries), "send the longest queries in searches of their own"
+    )
     filler = np.array([PADDING, 0], "<u4").tobytes()
     joined = b"".join(query + filler * ((width - len(query)) // ENTRY_BYTES) for query in queries)
     return np.frombuffer(joined, "<u4").reshape(len(queries), width // 4)

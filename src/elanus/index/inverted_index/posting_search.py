@@ -6,13 +6,14 @@ supplies the lookup (`lists`), its cost, and the top k (`best`).
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Final, Generic, NamedTuple, TypeVar
 
 import numpy as np
 
 from elanus.base.errors import check
-from elanus.index.columns.sparse import Dimensions, UnreadSparseVectors, query_terms
+from elanus.index.columns.sparse import ENTRY_BYTES, Dimensions, UnreadSparseVectors, query_terms
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, ExactIndex, Floats, RowMask, Rows, SearchParams
 from elanus.index.file import Trailer
@@ -31,6 +32,11 @@ Such a search picks its candidates by the query's highest-weighted terms only, a
 """
 CALL_US: Final = 60.0
 """The fixed cost of one query, in microseconds."""
+PLANNED_TERMS_MAX: Final = 8192
+"""The most terms that are looked up to estimate a search's cost, padding included."""
+_SAMPLED_QUERIES: Final = 64
+_LOOKUP_US: Final = 0.1
+"""The least cost of looking up one term."""
 PLAIN_FACTOR: Final = 8
 """The factor by which a kernel's NumPy fallback is slower than the compiled kernel."""
 _UNSATURATED: Final = Saturation(0.0, 0.0, 0.0)
@@ -186,8 +192,19 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
         return BestRows(*(np.concatenate(column) for column in zip(*hits, strict=True)))
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
+        if queries.nbytes > PLANNED_TERMS_MAX * ENTRY_BYTES:
+            return self._extrapolate_cost_us(queries, mask)
         return sum(
             [CALL_US + self.lists_cost_us(self.find_lists(queries[at]), mask) for at in range(len(queries))], 0.0
+        )
+
+    def _extrapolate_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
+        """Estimate the cost from evenly spaced queries and terms, since a search is planned on the event loop."""
+        sampled = queries[:: math.ceil(len(queries) / _SAMPLED_QUERIES)].view("<u8")
+        step = math.ceil(sampled.size / PLANNED_TERMS_MAX)
+        costs_us = [self.lists_cost_us(self.find_lists(query[::step].copy()), mask) for query in sampled]
+        return (
+            len(queries) * (CALL_US + step * sum(costs_us) / len(sampled)) + _LOOKUP_US * queries.nbytes / ENTRY_BYTES
         )
 
     def find_lists(self, packed: np.ndarray) -> L:
@@ -195,6 +212,8 @@ class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
 
         The last result is cached, since a search needs it twice: to estimate its cost, and to run.
         """
+        if packed.nbytes > PLANNED_TERMS_MAX * ENTRY_BYTES:
+            return self.lists(*query_terms(packed))
         key = packed.tobytes()
         last = self._last
         if last is None or last[0] != key:

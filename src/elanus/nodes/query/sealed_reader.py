@@ -31,6 +31,7 @@ from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import SegmentExecutor
 from elanus.search.fulltext.bm25_stats import apply_local_idf, corpus_visibility
+from elanus.search.merging.costs import estimate_merging, run_charged
 from elanus.search.merging.first_rows import merge_first_rows, needs_newest_check
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
@@ -82,6 +83,7 @@ class SealedReader:
         self, runtime: Runtime, execution: SegmentExecutor, loaded: LoadedSegments, on_cache_use: Callable[[], None]
     ) -> None:
         self._compute = runtime.compute
+        self._memory = runtime.memory
         self._now_s = runtime.clock.monotonic_s
         self._execution = execution
         self._loaded = loaded
@@ -267,8 +269,11 @@ class SealedReader:
 
             newest = [segment.timestamp_max for segment in segments]
             results = cast("list[QueryResult]", parts)
-            return await merge_first_rows(self._compute, read, schema, filter_, results, newest, read_some)
-        return await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
+            return await merge_first_rows(
+                self._compute, read, schema, filter_, results, newest, read_some, self._memory
+            )
+        cost = estimate_merging(parts, read.order)
+        return await run_charged(self._compute, self._memory, cost, merge_query_results, parts, read)
 
     async def _read_segment(self, read: ShardRead, plan_of: _Planner, segment: SegmentReader) -> ReadResult:
         async def attempt() -> ReadResult:

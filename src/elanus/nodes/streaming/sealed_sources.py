@@ -40,7 +40,7 @@ from elanus.nodes.streaming.query_batching import QueryNodeCaller
 from elanus.nodes.streaming.shard import Shard, View
 from elanus.nodes.streaming.shard_plan import UNPRUNED_SEGMENTS_MAX, Route
 from elanus.objects.store import ObjectNotFoundError
-from elanus.search.merging.reduce import merging_us
+from elanus.search.merging.costs import estimate_merging, run_charged
 from elanus.search.merging.results import merge_results
 from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer
 from elanus.search.vector_pruning import ByNode
@@ -81,6 +81,7 @@ class SealedSources:
 
     def __init__(self, runtime: Runtime, nodes: Mapping[int, Query], replicas: ReplicaChooser) -> None:
         self._compute = runtime.compute
+        self._memory = runtime.memory
         self._nodes = nodes
         self._replicas = replicas
         self._sent: dict[tuple[int, str, int], Position] = {}
@@ -135,7 +136,8 @@ class SealedSources:
         results = await self._replicas.read(chosen, partial(self._call_node, state), (SegmentNotFoundError,))
         if len(results) == 1:
             return results[0]
-        return await run_or_offload(self._compute, merging_us(results), merge_results, results, state.read)
+        cost = estimate_merging(results, state.read.order)
+        return await run_charged(self._compute, self._memory, cost, merge_results, results, state.read)
 
     async def _call_node(self, state: ReadState, node_id: int, segment_ids: tuple[int, ...]) -> ReadResult:
         """Call a query node.

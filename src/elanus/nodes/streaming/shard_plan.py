@@ -13,7 +13,7 @@ from elanus.base.errors import UnavailableError
 from elanus.base.telemetry.metrics import METRICS
 from elanus.expr import Filter
 from elanus.expr.row_policies import bind_condition, restrict
-from elanus.model.read_shape import check_plan, shape_of
+from elanus.model.read_shape import CACHED_SHAPE_BYTES_MAX, check_plan, shape_of
 from elanus.model.reads import ShardRead
 from elanus.model.segment import SegmentEntry
 from elanus.nodes.streaming.shard import Shard, View
@@ -78,12 +78,14 @@ def prunes(view: View, filter_: Filter) -> bool:
 def find_plan(shard: Shard, view: View, read: ShardRead, *, checks: bool) -> tuple[ShardPlan, bool]:
     """Return the read's plan, and whether the view had cached it. With `checks`, compare that with a fresh one."""
     # A shard drops a partition before it gets a new view. The set only grows, so its size identifies it.
-    key = (shape_of(read), len(shard.dropped_partitions))
+    shape = shape_of(read)
+    key = (shape, len(shard.dropped_partitions))
     plan: ShardPlan | None = view.plans.peek(key)
     is_cached = plan is not None
     if plan is None:
         plan = _new_plan(shard, view, read)
-        view.plans.put(key, plan)
+        if len(shape) <= CACHED_SHAPE_BYTES_MAX:
+            view.plans.put(key, plan)
     elif checks:
         check_plan(vars(plan), vars(_new_plan(shard, view, read)))
     counters = _QUERY_PLANS if read.vector is None else SEARCH_PLANS

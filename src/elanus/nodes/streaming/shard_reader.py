@@ -48,6 +48,7 @@ from elanus.nodes.streaming.shard_plan import (
 )
 from elanus.search.execute import SegmentExecutor
 from elanus.search.fulltext.bm25_stats import apply_idf, statistics_read
+from elanus.search.merging.costs import estimate_merging, run_charged
 from elanus.search.merging.first_rows import merge_first_rows, needs_newest_check
 from elanus.search.merging.reduce import merging_us
 from elanus.search.merging.results import merge_results
@@ -308,8 +309,10 @@ class ShardReader(msgspec.Struct, eq=False):
             parts = cast("list[QueryResult]", results)
             if growing and len(parts) == len(routes):  # A node of this process has read them with its own rows.
                 parts += await read_sources(state.read, state.filter, [len(routes)])
-            compute = self.services.runtime.compute
-            found = await merge_first_rows(compute, state.read, state.schema, state.filter, parts, newest, read_sources)
+            runtime = self.services.runtime
+            found = await merge_first_rows(
+                runtime.compute, state.read, state.schema, state.filter, parts, newest, read_sources, runtime.memory
+            )
             return self._merge(state, [found])
 
         return defer(WaitReason.QUERY_NODE, merge, state.view)
@@ -317,9 +320,11 @@ class ShardReader(msgspec.Struct, eq=False):
     def _merge(self, state: ReadState, results: list[ReadResult]) -> StartedRead:
         counter = _AWAITED if self._has_waited else _INLINE
         counter.value += 1
-        if len(results) > 1 and merging_us(results) > INLINE_US_MAX:
-            merge = carry_profile(_merge_sources)
-            return defer(WaitReason.THREADS, partial(self.services.runtime.compute.run, merge, state, results))
+        if len(results) > 1 and (cost := estimate_merging(results, state.read.order)).time_us > INLINE_US_MAX:
+            runtime, merge = self.services.runtime, carry_profile(_merge_sources)
+            return defer(
+                WaitReason.THREADS, partial(run_charged, runtime.compute, runtime.memory, cost, merge, state, results)
+            )
         return _merge_sources(state, results)
 
 

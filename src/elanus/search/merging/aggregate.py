@@ -112,7 +112,7 @@ def finalize_aggregates(found: QueryResult, aggregation: Aggregation) -> tuple[l
     group_count = len(aggregation.group_field_ids)
     states = iter(found.groups[group_count:])
     results = [
-        finish_aggregate(aggregate, [next(states) for _ in _state_functions(aggregate)])
+        finish_aggregate(aggregate, [next(states) for _ in list_state_functions(aggregate)])
         for aggregate in aggregation.aggregates
     ]
     return list(found.groups[:group_count]), results
@@ -131,22 +131,24 @@ def _group_names(aggregation: Aggregation) -> list[str]:
     return [f"g{position}" for position in range(len(aggregation.group_field_ids))]
 
 
-def _state_functions(aggregate: Aggregate) -> tuple[str, ...]:
+def list_state_functions(aggregate: Aggregate) -> tuple[str, ...]:
+    """Return the function of each of the aggregate's intermediate columns."""
     is_composite = aggregate.path or aggregate.function == "avg"
     return STATE_FUNCTIONS[aggregate.function] if is_composite else (aggregate.function,)
 
 
 def _list_folds(aggregation: Aggregation) -> list[tuple[str, str]]:
     """Return (column name, aggregate function) for each intermediate column, such as an average's sum and count."""
-    functions = [function for aggregate in aggregation.aggregates for function in _state_functions(aggregate)]
+    functions = [function for aggregate in aggregation.aggregates for function in list_state_functions(aggregate)]
     return [(f"s{position}", function) for position, function in enumerate(functions)]
 
 
 def _fold(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], read_timestamp: int) -> QueryResult:
     checked = [name for name, function in folds if function == "sum" and table.schema.field(name).type == pa.int64()]
-    for name in checked:
-        table = table.append_column(f"{name}_float", pc.cast(table.column(name), pa.float64(), safe=False))
     estimates = [(f"{name}_float", "sum") for name in checked]
+    if checked:
+        floats = [pc.cast(table.column(name), pa.float64(), safe=False) for name in checked]
+        table = pa.Table.from_arrays([*table.columns, *floats], [*table.column_names, *dict(estimates)])
     grouped = _aggregate(table, names, [*folds, *estimates])
     for name in checked:
         check_sums(from_arrow(grouped[f"{name}_sum"]).values, from_arrow(grouped[f"{name}_float_sum"]).values)
@@ -155,7 +157,7 @@ def _fold(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], r
             f"the query has more than {QUERY_GROUP_COUNT_MAX} groups; narrow the filter or group by fewer fields"
         )
     columns = [*names, *(f"{name}_{function}" for name, function in folds)]
-    groups = tuple(from_arrow(grouped.column(name)) for name in columns)
+    groups = tuple(map(from_arrow, grouped.select(columns).columns))
     return QueryResult(row_count=grouped.num_rows, groups=groups, read_timestamp=read_timestamp)
 
 

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.expr.execution.json_shredding import shred_column
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import Aggregate, Hits, JsonPath, OrderKey, pair_with_paths
@@ -123,10 +124,11 @@ def _build_level(
     grouped = _BucketHits(rows[by_bucket], starts, counts)
     computed = {COUNT_ID: Column(counts)}
     for position, metric in enumerate(level.metrics):
+        check_cancelled()
         computed[metric_id(position)] = grouped.metric(metric, columns[metric.field_id] if metric.field_id else None)
+    key_columns = {field_id: columns[field_id].take(examples) for field_id in level.key_ids if level.order}
     ordering = [
-        computed[key.field_id] if key.field_id in computed else columns[key.field_id].take(examples)
-        for key in level.order
+        computed[key.field_id] if key.field_id in computed else key_columns[key.field_id] for key in level.order
     ]
     selected = sorted_within(owners, ordering, level.order)
     selected = selected[position_in_run(owners[selected]) < level.size]
@@ -139,7 +141,8 @@ def _build_level(
     numbers = numbers[stays]
     shown = np.empty(0, np.int64)
     if level.top:
-        sorts = [columns[key.field_id].take(rows) for key in level.sort]
+        taken = {field_id: columns[field_id].take(rows) for field_id in {key.field_id for key in level.sort}}
+        sorts = [taken[key.field_id] for key in level.sort]
         shown = sorted_within(numbers, sorts, level.sort)
         shown = shown[position_in_run(numbers[shown]) < level.top]
     buckets = Buckets(

@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 import numpy as np
 from msgspec.structs import replace
 
+from elanus.base.process.memory_budget import NO_BUDGET, MemoryBudget
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_or_offload
 from elanus.expr import Filter, parse_filter_offloaded
@@ -19,6 +20,7 @@ from elanus.expr.errors import FilterError
 from elanus.model.columns import concatenate
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.schema import CollectionSchema
+from elanus.search.merging.costs import estimate_merging, run_charged
 from elanus.search.merging.query_results import in_order, merge_query_results
 from elanus.search.merging.reduce import merging_us, newest_rows, rank_keys, taken_rows
 
@@ -46,6 +48,7 @@ async def merge_first_rows(
     parts: Sequence[QueryResult],
     newest: Sequence[int],
     read_sources: ReadSources,
+    memory: MemoryBudget = NO_BUDGET,
 ) -> QueryResult:
     """Merge the results (`parts`) of an ORDER BY query with a limit, keeping only each primary key's newest row.
 
@@ -54,7 +57,7 @@ async def merge_first_rows(
     """
     deep = read
     while any(part.row_count >= deep.limit for part in parts):
-        first = await run_or_offload(compute, merging_us(parts), _first_of_all, parts, deep)
+        first = await run_charged(compute, memory, estimate_merging(parts, read.order), _first_of_all, parts, deep)
         assert first.keys is not None
         oldest = [
             np.inf if part.timestamps is None or not part.row_count else int(part.timestamps.min()) for part in parts
@@ -80,7 +83,7 @@ async def merge_first_rows(
             return merged
         deep = replace(deep, limit=GROWTH * deep.limit)
         parts = await read_sources(deep, filter_, range(len(parts)))
-    return await run_or_offload(compute, merging_us(parts), merge_query_results, parts, read)
+    return await run_charged(compute, memory, estimate_merging(parts, read.order), merge_query_results, parts, read)
 
 
 def _first_of_all(parts: Sequence[QueryResult], read: ShardRead) -> QueryResult:

@@ -14,6 +14,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.expr.column_source import Scope
 from elanus.expr.execution import json_shredding
 from elanus.expr.operators.arrays import compare_values, take_values
@@ -61,6 +62,7 @@ def preselect_rows(scope: Scope, order: Sequence[OrderKey], limit: int) -> Rows:
     for number, key in enumerate(order):
         if not 0 < limit * _PARTITION_FACTOR < len(tied):
             break
+        check_cancelled()
         split = _split_rows(scope.narrow(tied) if number else scope, key, limit)
         selected.append(tied[np.flatnonzero(~(split.is_after | split.is_tied))])
         tied = tied[np.flatnonzero(split.is_tied)]
@@ -159,7 +161,8 @@ def ordered_hits(hits: Hits, order: Sequence[OrderKey]) -> Hits:
         return _reorder(hits, np.lexsort((*_keys([hits.fields[key.field_id] for key in order], order), *owners)))
     queries = queries_of([hits], len(hits.counts))
     firsts = np.flatnonzero(group_begins(hits))
-    by_key = sorted_within(queries[firsts], [hits.fields[key.field_id].take(firsts) for key in order], order)
+    taken = {field_id: hits.fields[field_id].take(firsts) for field_id in {key.field_id for key in order}}
+    by_key = sorted_within(queries[firsts], [taken[key.field_id] for key in order], order)
     sizes = np.diff(firsts, append=count)[by_key]
     ends = np.cumsum(sizes)
     return _reorder(hits, np.arange(count) + np.repeat(firsts[by_key] - (ends - sizes), sizes))
@@ -190,6 +193,7 @@ def _keys(columns: Sequence[Column], order: Sequence[OrderKey]) -> list[Ranks]:
 
 def _sortable(column: Column, key: OrderKey) -> list[Ranks]:
     """Return arrays, most significant first, whose ascending order is the order of `key`: null flags, then values."""
+    check_cancelled()
     if key.path:
         return _sortable_documents(json_shredding.shred_column(column, key.path), key)
     return [*_nulls(column.valid, key), *_values(key_ranks(column.values), column.valid, key)]

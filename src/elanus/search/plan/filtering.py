@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
+from elanus.base.process.memory_budget import NO_BUDGET, MemoryBudget
 from elanus.expr import Filter
+from elanus.model.read_limits import claim_memory
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.search.masks import MaskContext
-from elanus.search.merging.reduce import merging_us
+from elanus.search.merging.costs import MERGING_ADVICE, Cost, estimate_merging
 from elanus.search.plan.drivers import ReadPlan, Steps
 from elanus.search.selection import Selection
 from elanus.search.sizing import CHUNK_BYTES, SMALL_ROWS, check_response_size
 from elanus.segment.reader import Visibility
 
 P = TypeVar("P", Hits, QueryResult)
+T = TypeVar("T")
 
 
 class FilteredPlan(ReadPlan[P], kw_only=True):
@@ -27,6 +30,7 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
     filter: Filter
     visibility: Visibility
     masking: MaskContext
+    memory: MemoryBudget = NO_BUDGET
     _free_bytes: int = CHUNK_BYTES
 
     def new_selection(self) -> Selection:
@@ -50,6 +54,12 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
         parts, self.parts = self.parts, {}
         return [parts[position] for position in sorted(parts)]
 
+    def run_charged(self, cost: Cost, call: Callable[[], T]) -> Steps[T]:
+        """Run a step whose memory is charged to the budget. Raises as `claim_memory` does."""
+        with claim_memory(self.memory, cost.size_bytes, MERGING_ADVICE):
+            result: T = yield cost.time_us, call
+        return result
+
     def bound_memory(self, position: int) -> Steps[None]:
         """Count the size of the result of the segment at `position`, and merge all results so far if they are large.
 
@@ -58,7 +68,7 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
         self._free_bytes -= self.parts[position].nbytes
         if self._free_bytes < 0 and len(self.parts) > 1:
             parts = self.take_parts()
-            merged: P = yield merging_us(parts), partial(self.combine, parts)
+            merged = yield from self.run_charged(estimate_merging(parts, ()), partial(self.combine, parts))
             check_response_size(self.read, sum(column.nbytes for column in merged.fields.values()))
             self.parts[position] = merged
             self._free_bytes = max(CHUNK_BYTES, merged.nbytes)

@@ -22,7 +22,15 @@ from elanus.expr.column_source import PlannedLookups, Scope
 from elanus.expr.evaluate import plan_listing
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows, concatenate
-from elanus.model.reads import ELEMENT_POSITIONS_ID, PARTITION_IDS_ID, OrderKey, QueryResult, TermStatistics
+from elanus.model.read_limits import check_request_bytes
+from elanus.model.reads import (
+    ELEMENT_POSITIONS_ID,
+    PARTITION_IDS_ID,
+    Aggregation,
+    OrderKey,
+    QueryResult,
+    TermStatistics,
+)
 from elanus.search.field_order_scan import (
     comes_after,
     first_value,
@@ -34,10 +42,11 @@ from elanus.search.fulltext.bm25_stats import may_lack_terms, plan_term_count, s
 from elanus.search.key_order_scan import probes_in_key_order, scan_in_key_order, scans_in_key_order
 from elanus.search.locations import ROW_BITS, VISIT_US, LocatedRows, take_fields
 from elanus.search.masks import estimate_analysis_us, filter_row_us, matching_among, without_nulls
-from elanus.search.merging.aggregate import no_groups, partial_groups
+from elanus.search.merging.aggregate import merge_aggregates, no_groups, partial_groups
+from elanus.search.merging.costs import MERGING_ADVICE, Cost, estimate_aggregating, estimate_merging, estimate_sorting
 from elanus.search.merging.order_by import ordered_rows, preselect_rows
 from elanus.search.merging.query_results import merge_query_results
-from elanus.search.merging.reduce import merging_us, newest_rows, rank_keys
+from elanus.search.merging.reduce import newest_rows, rank_keys
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.selection import Selection
@@ -124,7 +133,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             return
         rows: Rows | None = None
         lookups: PlannedLookups = {}
-        if depth > 0 and filter_.keys is None and not read.count_only:
+        if depth > 0 and filter_.keys is None and not read.count_only and not filter_.is_long:
             rows = yield from self._scan_first_rows(reader, budget, lookups)
         if rows is None:
             mask = yield from self._selection.select(reader, budget, lookups)
@@ -138,8 +147,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             yield from self._summarize(position, rows)
             return
         if 0 <= depth < len(rows) and (read.order or reader.may_repeat_keys):
-            cost_us = HIT_US * len(rows) + reader.fetch_us(self._sort_ids(), len(rows))
-            rows = yield cost_us, partial(self._keep_first, reader, rows)
+            rows = yield from self._keep_first(reader, rows)
         else:
             rows = rows if depth < 0 else rows[:depth]
             self._is_in_order &= len(rows) < 2 or not (read.order or reader.may_repeat_keys)
@@ -203,19 +211,59 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
                 *aggregation.group_field_ids,
                 *(aggregate.field_id for aggregate in aggregation.aggregates if aggregate.field_id),
             )
-            cost_us = HIT_US * len(rows) + reader.fetch_us(field_ids, len(rows))
-            call = partial(partial_groups, reader, rows, aggregation, self.visibility.timestamp)
-            groups = self.parts[position] = yield cost_us, call
+            groups = self.parts[position] = yield from self._aggregate(reader, rows, aggregation, field_ids)
         if groups.row_count > SMALL_ROWS:
             yield from self.bound_memory(position)
 
+    def _aggregate(
+        self, reader: SegmentReader, rows: Rows, aggregation: Aggregation, field_ids: tuple[int, ...]
+    ) -> Steps[QueryResult]:
+        """Return the partial aggregates of a segment's `rows`.
+
+        Rows are grouped in chunks that fit even if each is a group of its own. So only actual groups can be too many,
+        and if they may be, they are counted first.
+        """
+        row_bytes = estimate_aggregating(1, aggregation).size_bytes
+        if (
+            aggregation.aggregates
+            and aggregation.group_field_ids
+            and row_bytes * len(rows) > self.memory.request_bytes_max
+        ):
+            keys_alone = msgspec.structs.replace(aggregation, aggregates=())
+            groups = yield from self._aggregate(reader, rows, keys_alone, aggregation.group_field_ids)
+            check_request_bytes(self.memory, row_bytes * groups.row_count, MERGING_ADVICE)
+        step = max(1, self.memory.step_bytes_max // max(1, row_bytes))
+        parts: list[QueryResult] = []
+        for start in range(0, len(rows), step):
+            chunk = rows[start : start + step]
+            time_us, size_bytes = estimate_aggregating(len(chunk), aggregation)
+            cost = Cost(time_us + reader.fetch_us(field_ids, len(chunk)), size_bytes)
+            call = partial(partial_groups, reader, chunk, aggregation, self.visibility.timestamp)
+            parts.append((yield from self.run_charged(cost, call)))
+            if len(parts) > 1 and (start + step >= len(rows) or _have_doubled(parts)):
+                merge = partial(merge_aggregates, parts, aggregation)
+                parts = [(yield from self.run_charged(estimate_merging(parts, ()), merge))]
+        return parts[0]
+
     def _sort_ids(self) -> tuple[int, ...]:
-        return (self.readers[0].primary_id, *[key.field_id for key in self.read.order])
+        return (self.readers[0].primary_id, *dict.fromkeys([key.field_id for key in self.read.order]))
 
-    def _keep_first(self, reader: SegmentReader, rows: Rows) -> Rows:
-        """Return those of a segment's `rows` that come first in the query's order, up to the number to collect.
+    def _keep_first(self, reader: SegmentReader, rows: Rows) -> Steps[Rows]:
+        """Return those of a segment's ascending `rows` that come first in the query's order, as many as it collects."""
+        order, field_ids = self.read.order, self._sort_ids()
+        cost_us = HIT_US * len(rows) * max(1, len(order)) + reader.fetch_us(field_ids, len(rows))
+        selected: tuple[Rows, Rows] = yield cost_us, partial(self._preselect, reader, rows)
+        rows, ranks = selected
+        if not order:
+            return rows
+        time_us, size_bytes = estimate_sorting(len(rows), order)
+        cost = Cost(time_us + reader.fetch_us(field_ids[1:], len(rows)), size_bytes)
+        return (yield from self.run_charged(cost, partial(self._sort_rows, reader, rows, ranks)))
 
-        `rows` must be ascending. Of rows with equal keys only the newest is kept. Runs on any thread.
+    def _preselect(self, reader: SegmentReader, rows: Rows) -> tuple[Rows, Rows]:
+        """Return a superset of the first rows, and integers that break their ties. Without ORDER BY, it is exact.
+
+        Of rows with equal primary keys only the newest is kept. Runs on any thread.
         """
         order = self.read.order
         ranks = rows
@@ -225,11 +273,14 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             rows = rows[newest]
             ranks = ranks[newest]
         if not order:
-            return rows
+            return rows, ranks
         is_whole = len(rows) == reader.row_count and not reader.may_repeat_keys
         kept = preselect_rows(Scope(reader, None if is_whole else rows), order, self._depth)
-        rows, ranks = rows[kept], ranks[kept]
-        columns = take_fields(reader, [key.field_id for key in order], rows)
+        return rows[kept], ranks[kept]
+
+    def _sort_rows(self, reader: SegmentReader, rows: Rows, ranks: Rows) -> Rows:
+        order = self.read.order
+        columns = take_fields(reader, self._sort_ids()[1:], rows)
         return rows[ordered_rows([columns[key.field_id] for key in order], order, ranks, self._depth)]
 
     # --- the collector ----------------------------------------------------------------------------------------------
@@ -250,7 +301,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
     def _merge_groups(self) -> Steps[None]:
         parts = self.take_parts()
         with stage("reduce", parts=len(parts)):
-            self.parts[0] = yield merging_us(parts), partial(self.combine, parts)
+            self.parts[0] = yield from self.run_charged(estimate_merging(parts, ()), partial(self.combine, parts))
 
     def _collect(self) -> Steps[None]:
         """Choose the rows of the result, and fetch their fields."""
@@ -299,9 +350,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         locations = np.concatenate(unsorted) if unsorted else np.empty(0, np.int64)
         located = LocatedRows(self.readers, locations)
         field_ids = self._sort_ids()
-        cost_us = located.estimate_us(field_ids) + HIT_US * sum([len(part.locations) for part in parts], len(locations))
-        chosen: _SortedRows = yield cost_us, partial(self._choose_first, parts, locations, located, field_ids)
-        return chosen
+        row_count = sum([len(part.locations) for part in parts], len(locations))
+        time_us, size_bytes = estimate_sorting(row_count, self.read.order or (self._leading_key(),))
+        cost = Cost(time_us + located.estimate_us(field_ids), size_bytes)
+        return (yield from self.run_charged(cost, partial(self._choose_first, parts, locations, located, field_ids)))
 
     def _choose_first(
         self, parts: list[_SortedRows], locations: Rows, located: LocatedRows, field_ids: Sequence[int]
@@ -450,6 +502,11 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             fields=fields,
             read_timestamp=self.visibility.timestamp,
         )
+
+
+def _have_doubled(parts: Sequence[QueryResult]) -> bool:
+    """Return whether the later parts have as many groups as the first. Merging only then keeps the work linear."""
+    return sum([part.row_count for part in parts[1:]]) >= parts[0].row_count
 
 
 class TermCountPlan(SegmentQueryPlan):

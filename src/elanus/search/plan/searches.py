@@ -21,6 +21,7 @@ from elanus.base.errors import check
 from elanus.base.runtime.offload import LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, parse_filter
+from elanus.expr.filters import parsing_us
 from elanus.index.contract import RowMask
 from elanus.index.planner import VectorSearch
 from elanus.index.plans import IndexPlanner
@@ -28,7 +29,7 @@ from elanus.index.post_filter import as_planning
 from elanus.index.range_plans import SHALLOW_DEPTHS
 from elanus.model.columns import Column
 from elanus.model.read_shape import check_plan
-from elanus.model.reads import Grouping, Hits, QueryResult, VectorQuery
+from elanus.model.reads import Boost, Grouping, Hits, QueryResult, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
 from elanus.search.candidates import Candidates, Source, locate_nearest
@@ -40,7 +41,7 @@ from elanus.search.grouping.rounds import choose_first_k
 from elanus.search.locations import LOCATIONS_ID, ROW_MASK, LocatedRows
 from elanus.search.masks import among_elements
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
-from elanus.search.plan.drivers import BARRIER, Steps
+from elanus.search.plan.drivers import BARRIER, SEGMENT_US, Steps
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.groups import GroupedSources, must_take_turns
 from elanus.search.plan.held import HeldCandidates
@@ -88,9 +89,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         vector = self.vector
         if vector.queries.dtype is not _FLOAT32 or not vector.queries.flags.c_contiguous:
             vector = _as_searched(vector, self.schema)
-        if vector.boosting is not None:
-            bind = partial(parse_filter, schema=self.schema, timezone=self.read.timezone, casts=self.read.casts)
-            self._boosts = [bind(boost.filter) for boost in vector.boosting.boosts]
         request = self._use_vector(vector)
         self.is_background = request.is_measurement
         self._selection = self.new_selection()
@@ -279,10 +277,18 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             hits = yield from self._fetch(hits)
         if vector.boosting is not None or vector.segment_chain is not None:
             reader = self.readers[source.position]
+            boosts = () if vector.boosting is None else vector.boosting.boosts
+            boosts_us = sum(SEGMENT_US + parsing_us(boost.filter, None) for boost in boosts)
+            if boosts and not self._boosts:
+                self._boosts = yield boosts_us, partial(self._bind_boosts, boosts)
             field_ids = tuple({field_id for boost in self._boosts for field_id in boost.field_ids})
-            cost_us = merging_us([hits]) + reader.decode_us(field_ids, len(hits.scores))
+            cost_us = boosts_us + (1 + len(boosts)) * merging_us([hits]) + reader.decode_us(field_ids, len(hits.scores))
             hits = yield cost_us, partial(self._rank, reader, hits)
         return hits
+
+    def _bind_boosts(self, boosts: Sequence[Boost]) -> list[Filter]:
+        read = self.read
+        return [parse_filter(boost.filter, self.schema, None, read.timezone, read.casts) for boost in boosts]
 
     def _rank(self, reader: SegmentReader, hits: Hits) -> Hits:
         """Rerank one segment's hits by the search's score boosts and per-segment rerank steps. Runs on any thread."""

@@ -16,9 +16,11 @@ import numpy.typing as npt
 import pyarrow as pa
 from google.protobuf.message import DecodeError
 
-from elanus.index.columns.vector_arrays import pack_vector_array_queries
+from elanus.base.chunked_numpy import copy_to_list
+from elanus.index.columns.vector_arrays import view_queries
 from elanus.model.columns import FEW_ROWS, NUMPY_DTYPES, Column
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
+from elanus.model.read_limits import check_query_count, check_sub_search_count
 from elanus.model.requests import (
     BucketLevel,
     BucketMetric,
@@ -161,7 +163,7 @@ def search_without_queries(data: bytes, database: str) -> SearchRequest:
 
 
 def _search(message: Any, database: str, *, has_queries: bool = True) -> SearchRequest:
-    ids = decode_ids(message.ids) if message.WhichOneof("search_input") == "ids" else None
+    ids = _searched_ids(message.ids) if message.WhichOneof("search_input") == "ids" else None
     queries, query_type = (np.empty((0, 0), "<f4"), DataType.FLOAT_VECTOR)
     if ids is None and has_queries:
         queries, query_type = placeholders(message.placeholder_group)
@@ -185,6 +187,11 @@ def _search(message: Any, database: str, *, has_queries: bool = True) -> SearchR
         aggregation=tuple(_bucket_levels(message)),
         chains=tuple(map(_chain, message.function_chains)),
     )
+
+
+def _searched_ids(message: Any) -> Column:
+    check_query_count(len(message.int_id.data) + len(message.str_id.data))
+    return decode_ids(message)
 
 
 def _chain(message: Any) -> FunctionChain:
@@ -244,6 +251,7 @@ def _highlighter(message: Any) -> dict[str, str] | None:
 
 def hybrid_search(data: bytes, database: str) -> HybridSearchRequest:
     message = parse("HybridSearchRequest", data)
+    check_sub_search_count(len(message.requests))
     return HybridSearchRequest(
         database=message.db_name or database,
         collection=message.collection_name,
@@ -319,7 +327,7 @@ def _template_array(array: Any) -> list[Any]:
         return [_template_array(value) for value in values]
     if member == "json_data":
         return list(map(_document, values))
-    return list(values)
+    return copy_to_list(values)
 
 
 def _document(value: bytes) -> Any:
@@ -333,8 +341,8 @@ def _document(value: bytes) -> Any:
 def placeholders(group: bytes, walked_bytes_min: int = SCANNED_BYTES_MIN) -> tuple[npt.NDArray[Any], DataType]:
     """Return the queries of a serialized `PlaceholderGroup` and their type.
 
-    Dense vectors have shape (n, width) in the type's storage dtype. Sparse rows (bytes) and texts (str) are object
-    arrays of shape (n,).
+    Dense vectors have shape (n, width) in the type's storage dtype. Sparse rows (bytes), texts (str) and embedding
+    lists (flat arrays) are object arrays of shape (n,).
     """
     kind, raw = (len(group) >= walked_bytes_min and _uniform(group)) or (None, None)
     if kind is None or raw is None:
@@ -344,6 +352,7 @@ def placeholders(group: bytes, walked_bytes_min: int = SCANNED_BYTES_MIN) -> tup
         placeholder = message.placeholders[0]
         if not placeholder.type and not placeholder.values:  # The proxy refuses it, and names the count.
             return np.empty((0, 0), np.float32), DataType.FLOAT_VECTOR
+        check_query_count(len(placeholder.values))
         if placeholder.type not in _DENSE_TYPES:
             return _objects(placeholder)
         kind, raw = placeholder.type, _concatenate(list(placeholder.values))
@@ -433,7 +442,7 @@ def _objects(placeholder: Any) -> tuple[npt.NDArray[Any], DataType]:
 def _embedding_lists(lists: list[bytes], vector_type: DataType) -> npt.NDArray[Any]:
     if any(len(one) % np.dtype(NUMPY_DTYPES[vector_type]).itemsize for one in lists):
         raise RequestError(f"a query of a search is not a list of {vector_type.label}")
-    return pack_vector_array_queries(lists, vector_type)
+    return view_queries(lists, vector_type)
 
 
 def _decode(value: bytes) -> str:

@@ -17,6 +17,7 @@ from elanus.wire.proto.messages import messages
 _SUCCESS: Final = writer.chunk(1, b"")
 _CACHED_ROW_NUMBERS: Final = 1 << 14
 _CACHED_PARTS_MAX: Final = 256
+_CACHED_CHARACTERS_MAX: Final = 4096
 _ONE_BYTE_NUMBERS: Final = 1 << 7
 
 
@@ -52,7 +53,7 @@ def search(reply: SearchReply) -> bytes:
     if len(reply.scores):
         scores, keys = reply.scores.astype("<f4", copy=False).tobytes(), encode_keys(reply.keys)
         inner += (writer.header(4, len(scores)), scores, writer.header(5, len(keys)), keys)
-    inner += (topks, _names(7, reply.output_fields))
+    inner += (topks, _encode_outputs(7, reply.output_fields))
     for one in reply.groups:
         # A single group-by field uses the original protobuf field, which older clients know.
         inner += writer.wrap(8 if len(reply.groups) == 1 else 17, encode_field(one.field, one.column))
@@ -90,6 +91,12 @@ def _names(number: int, names: tuple[str, ...]) -> bytes:
     return b"".join([writer.text(number, name) for name in names])
 
 
+def _encode_outputs(number: int, names: tuple[str, ...]) -> bytes:
+    """Like `_names`, for names that the client has chosen. Long ones stay out of the cache."""
+    encode = _names if sum(map(len, names)) <= _CACHED_CHARACTERS_MAX else _names.__wrapped__
+    return encode(number, names)
+
+
 def _highlights(found: FieldHighlights) -> bytes:
     hits = [b"".join([writer.chunk(1, one.encode()) for one in fragments]) for fragments in found.fragments]
     return writer.text(1, found.field) + b"".join([writer.chunk(2, hit) for hit in hits])
@@ -102,7 +109,7 @@ def query(reply: QueryReply) -> bytes:
         parts += (writer.header(2, sum(map(len, field))), *field)
     parts += (
         _names(3, (reply.collection,)),
-        _names(4, reply.output_fields),
+        _encode_outputs(4, reply.output_fields),
         writer.integer(5, reply.session_timestamp),
         _names(6, (reply.primary_field,)),
     )

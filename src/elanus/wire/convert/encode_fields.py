@@ -17,6 +17,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from elanus.base.errors import InvariantError
+from elanus.base.limits import NAME_LENGTH_MAX
 from elanus.model.columns import NUMPY_DTYPES, Column, FewLists, FewStrings, Values
 from elanus.model.elements import element_vectors, fill_null_elements, non_null_mask, non_null_vector_mask, vector_bytes
 from elanus.model.requests import OutgoingField
@@ -82,7 +83,8 @@ def encode_fields(fields: Sequence[OutgoingField], *, omits_nulls: bool = False)
 def encode_field(field: FieldSchema, column: Column, *, omits_nulls: bool = False) -> list[writer.Part]:
     """Encode one `FieldData` message as a list of buffers."""
     kind = field.data_type
-    head, tail = _frame(kind, field.name, field.field_id, field.is_dynamic)
+    frame = _frame if len(field.name) <= NAME_LENGTH_MAX else _frame.__wrapped__  # An aggregate's may be long.
+    head, tail = frame(kind, field.name, field.field_id, field.is_dynamic)
     if column.valid is not None or field.nullable:
         flags = b"\1" * len(column) if column.valid is None else column.valid.tobytes()
         tail += writer.chunk(_VALID, flags) if flags else b""

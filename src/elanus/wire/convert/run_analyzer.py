@@ -6,7 +6,7 @@ the expensive step and encoding is offloaded by cost (`wire.dispatch`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -14,8 +14,10 @@ import numpy as np
 import pyarrow.compute as pc
 
 from elanus.base.limits import MIB, RESPONSE_BYTES_MAX
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.model.channel import hash_keys
 from elanus.model.errors import BadParameterError, FieldNotFoundError, RequestError
+from elanus.model.read_limits import check_count, check_option_bytes
 from elanus.model.requests import CollectionRequest, PartitionsRequest
 from elanus.model.schema import FieldSchema
 from elanus.nodes.protocols.contracts import Frontend
@@ -25,6 +27,7 @@ from elanus.text.fields import field_analyzer, is_analyzed, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_blocking
 from elanus.text.tokens import Tokens
 from elanus.wire.handlers import loading_progress
+from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
 from elanus.wire.proto.parse import parse
 
@@ -32,6 +35,11 @@ ANALYZED_BYTES_MAX: Final = 4 * MIB
 """Limit on the total text size of a call, because every token becomes its own message."""
 _TOKEN_BYTES: Final = 64
 """The memory of a token's message, without its term."""
+TEXT_COUNT_MAX: Final = 1 << 18
+"""Each text takes tens of microseconds, even an empty one."""
+_CHUNK_TOKENS: Final = 4096
+_RESULTS: Final = 2
+"""The number of the response's field `results`."""
 
 
 class AnalyzeRequest(CollectionRequest, frozen=True, kw_only=True):
@@ -58,7 +66,7 @@ class Analysis:
 
     async def awaited(self) -> Analysis:
         """Return this analysis with `tokens` filled in if any analyzer blocks on a remote tokenizer."""
-        if not any(analyzer.waits for analyzer in self.analyzers):
+        if not any(analyzer.waits for analyzer in set(self.analyzers)):
             return self
         return replace(self, tokens=await run_blocking(lambda: tuple(self.each())))
 
@@ -91,6 +99,8 @@ def request(data: bytes, database: str) -> AnalyzeRequest:
 
 async def analysis(frontend: Frontend, request: AnalyzeRequest) -> Analysis:
     """Validate the request and resolve its analyzers."""
+    check_count(max(len(request.texts), len(request.names)), TEXT_COUNT_MAX, "texts to analyze")
+    check_option_bytes(len(request.parameters))
     found = Analysis(request.texts, ())
     if found.size_bytes > ANALYZED_BYTES_MAX:
         raise BadParameterError(
@@ -132,37 +142,46 @@ def _analyzers(field: FieldSchema, request: AnalyzeRequest) -> tuple[Analyzer, .
             f"but now analzer name num: {name_count}, text num: {text_count}"
         )
     names = request.names if name_count == text_count else request.names * text_count
-    return tuple(analyzers.analyzer(name) for name in names)
+    by_name = {name: analyzers.analyzer(name) for name in dict.fromkeys(names)}
+    return tuple(map(by_name.__getitem__, names))
 
 
 def results(request: AnalyzeRequest, found: Analysis) -> bytes:
     """Tokenize the texts and encode the response."""
-    response = messages().RunAnalyzerResponse()
-    response.status.SetInParent()
+    response = bytearray(messages().RunAnalyzerResponse(status={}).SerializeToString())
+    for chunks in list_tokens(request, found):
+        parts = [messages().AnalyzerResult(tokens=chunk).SerializeToString() for chunk in chunks]
+        response += writer.chunk(_RESULTS, b"".join(parts))
+    return bytes(response)
+
+
+def list_tokens(request: AnalyzeRequest, found: Analysis) -> Iterator[Iterator[list[dict[str, Any]]]]:
+    """Tokenize the texts, and yield each one's tokens in chunks, with the members of Milvus's `AnalyzerToken`.
+
+    Raises TextError once they are too many for a response.
+    """
     size_bytes = 0
     for tokens in found.each():
+        check_cancelled()
         term_bytes = np.asarray(pc.binary_length(tokens.terms))[tokens.term_numbers]
         size_bytes += _TOKEN_BYTES * len(tokens) + int(term_bytes.sum())
         if size_bytes > RESPONSE_BYTES_MAX:
             raise TextError(f"the tokens would exceed {RESPONSE_BYTES_MAX // MIB} MiB: analyze fewer or shorter texts")
-        _add(response.results.add(), tokens, request)
-    data: bytes = response.SerializeToString()
-    return data
+        starts = range(0, len(tokens), _CHUNK_TOKENS)
+        yield (_describe(tokens, slice(start, start + _CHUNK_TOKENS), request) for start in starts)
 
 
-def _add(result: Any, tokens: Tokens, request: AnalyzeRequest) -> None:
-    terms = tokens.terms.to_pylist()
-    hashes = (hash_keys(tokens.terms).astype("u8") % 0xFFFFFFFF).tolist() if request.with_hash and terms else []
-    columns = (tokens.starts, tokens.ends, tokens.positions, tokens.position_lengths)
-    for number, start, end, position, length in zip(
-        tokens.term_numbers.tolist(), *(column.tolist() for column in columns), strict=True
-    ):
-        token = result.tokens.add(token=terms[number])
-        if request.with_hash:
-            token.hash = hashes[number]
-        if request.with_detail:
-            token.start_offset, token.end_offset = start, end
-            token.position, token.position_length = position, length
+def _describe(tokens: Tokens, part: slice, request: AnalyzeRequest) -> list[dict[str, Any]]:
+    check_cancelled()
+    terms = tokens.terms.take(tokens.term_numbers[part])
+    columns = {"token": terms}
+    if request.with_detail:
+        columns["start_offset"], columns["end_offset"] = tokens.starts[part], tokens.ends[part]
+        columns["position"], columns["position_length"] = tokens.positions[part], tokens.position_lengths[part]
+    if request.with_hash:
+        columns["hash"] = hash_keys(terms).astype("u8") % 0xFFFFFFFF
+    rows = zip(*(column.tolist() for column in columns.values()), strict=True)
+    return [dict(zip(columns, row, strict=True)) for row in rows]
 
 
 def _decode(text: bytes, row: int) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from math import inf
 from typing import Any, Final, TypeAlias, TypeVar
@@ -15,6 +16,7 @@ from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_or_offload
 from elanus.model.errors import CollectionNotFoundError, UnsupportedError
 from elanus.model.requests import CollectionReply, CollectionRequest
+from elanus.wire.request_size import Estimate
 from elanus.wire.rpc_spec import Call
 from elanus.wire.status import missing_collection_text
 
@@ -77,10 +79,16 @@ Exchange: TypeAlias = Callable[[str, dict[str, Any], str], Awaitable[Any]]
 """Runs the named call on a request message with these fields, in a database, and returns the response message."""
 Make: TypeAlias = Callable[[Call, Any], Awaitable[Any]]
 """Like `Perform`, for a call that is not in the table; see `rpc_spec.internal_call`."""
+Claim: TypeAlias = Callable[[bytes, Estimate], Awaitable[AbstractContextManager[None]]]
+"""`request_size.claim_decoding` in this process."""
 
 
 async def _table_only(call: Call, request: Any) -> Any:
     raise UnsupportedError(call.name)
+
+
+async def _claim_nothing(data: bytes, estimate: Estimate) -> AbstractContextManager[None]:
+    return nullcontext()
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +110,7 @@ class RestCaller:
     """Runs the console's jobs; None if the console is turned off."""
     idempotency_key: str = ""
     timeout_s: float = inf
+    claim: Claim = _claim_nothing
 
     def database_of(self, body: Any) -> str:
         """Return the body's database, or else the header's."""

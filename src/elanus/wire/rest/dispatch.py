@@ -7,13 +7,14 @@ routing and timeout failures.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
 import msgspec
 
-from elanus.base.errors import ElanusError
+from elanus.base.errors import MESSAGE_CHARACTERS_MAX, ElanusError, abbreviate
 from elanus.base.lru import LruCache
 from elanus.base.process.worker_pool import WorkerPool
 from elanus.base.runtime.interfaces import Runtime
@@ -25,7 +26,8 @@ from elanus.quotas.errors import RateLimitError
 from elanus.wire.auth.login_failure import LoginFailure
 from elanus.wire.console import assets
 from elanus.wire.dispatch import RpcDispatcher
-from elanus.wire.rest import version1
+from elanus.wire.request_size import claim_decoding, estimate_json_bytes
+from elanus.wire.rest import bodies, version1
 from elanus.wire.rest.administration import RestHandler
 from elanus.wire.rest.caller import RestCaller, RestResponse
 from elanus.wire.rest.docs_page import PAGE, POLICY
@@ -35,6 +37,7 @@ from elanus.wire.rest.origin_check import OriginCheck
 from elanus.wire.rest.own_members import OwnMembers, check_query
 from elanus.wire.rest.parse_body import body_of
 from elanus.wire.rest.paths import PATHS, UNSERVED
+from elanus.wire.rest.row_edits import EditBody
 from elanus.wire.rest.row_policies import as_principal
 from elanus.wire.status import INTERNAL_CODE, INTERNAL_TEXT
 
@@ -44,6 +47,8 @@ TIMEOUT_S: Final = 30.0
 TIMEOUT_S_MAX: Final = 3600.0
 LOGGED_MEMBERS_MAX: Final = 256
 """An ignored member of a route is logged once, as long as it is among this many."""
+_WRITE_BODIES: Final = (bodies.InsertBody, bodies.DeleteBody, version1.DeleteBody, EditBody)
+"""They are decoded whatever their items take."""
 _VERSION_2: Final = "/v2/vectordb/"
 _VERSION_1: Final = "/v1/vector/"
 _JSON: Final[Headers] = ((b"content-type", b"application/json; charset=utf-8"), (b"x-content-type-options", b"nosniff"))
@@ -170,6 +175,7 @@ class RestDispatcher:
             workers=self.console_workers,
             timeout_s=_seconds(headers),
             idempotency_key=headers.get(b"idempotency-key", b"").decode("latin-1"),
+            claim=partial(claim_decoding, self.runtime),
         )
 
         async def response() -> Any:
@@ -178,9 +184,11 @@ class RestDispatcher:
             own = OwnMembers() if path.startswith(ELANUS_PREFIX) else None
             if own is not None:
                 check_query(parse_qsl(query, keep_blank_values=True))
-            body = await caller.converted(len(data), body_of, kind, data, own)
-            warnings = self._warn_of_members(path, own.ignored) if own is not None else []
-            result = await answering(as_principal(caller, body), body)
+            is_write = issubclass(kind, _WRITE_BODIES)
+            with nullcontext() if is_write else await caller.claim(data, estimate_json_bytes):
+                body = await caller.converted(len(data), body_of, kind, data, own)
+                warnings = self._warn_of_members(path, own.ignored) if own is not None else []
+                result = await answering(as_principal(caller, body), body)
             if warnings and not isinstance(result, HttpResponse):
                 return RestResponse(data=result, warnings=warnings)
             return result
@@ -221,4 +229,5 @@ def _seconds(headers: Mapping[bytes, bytes]) -> float:
 
 
 def _error_response(status: int, code: int, message: str) -> HttpResponse:
-    return HttpResponse(status, _JSON, msgspec.json.encode({"code": code, "message": message}))
+    body = {"code": code, "message": abbreviate(message, MESSAGE_CHARACTERS_MAX)}
+    return HttpResponse(status, _JSON, msgspec.json.encode(body))

@@ -21,6 +21,7 @@ from elanus.model.explain import Advice, WhyNot
 from elanus.model.requests import SearchRequest
 from elanus.nodes.protocols.explain import ExplainReply
 from elanus.wire.convert import decode_data
+from elanus.wire.request_size import message_estimator
 from elanus.wire.rest import bodies, entities
 from elanus.wire.rest.administration import RestHandler
 from elanus.wire.rest.caller import RestCaller, RestResponse
@@ -86,7 +87,8 @@ async def _run_explained(caller: RestCaller, name: str, request: Any) -> Explain
 
 async def _decode(caller: RestCaller, method: str, body: MessageBody | WhyNotMessageBody) -> Any:
     try:
-        request = await caller.converted(len(body.message), _DECODERS[method], body.message, caller.database_of(body))
+        with await caller.claim(body.message, message_estimator(method)):
+            request = await caller.compute.run(_DECODERS[method], body.message, caller.database_of(body))
     except DecodeError:
         raise BadParameterError(f"message is no {method}Request: send its protobuf encoding in base64") from None
     if request.collection != body.collection_name:

@@ -12,6 +12,7 @@ from elanus.model.columns import Column
 from elanus.model.requests import BucketLevel, BucketMetric, BucketsReply, NamedOrder, OutgoingField, SearchReply
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
+from elanus.wire.dispatch import count_reply_bytes
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller, RestResponse
 from elanus.wire.rest.rows import rows_of, shortest, values_of
@@ -35,8 +36,7 @@ def levels_of(body: b.AggregationBody | None) -> Iterator[BucketLevel]:
 
 async def buckets_response(caller: RestCaller, reply: SearchReply) -> RestResponse:
     """Return the response with each query's buckets."""
-    size_bytes = sum(field.column.nbytes for level in reply.buckets for field in (*level.keys, *level.fields))
-    data = await caller.converted(size_bytes, _buckets, caller, reply)
+    data = await caller.converted(count_reply_bytes(reply), _buckets, caller, reply)
     return RestResponse(data=data, cost=0, agg_topks=reply.buckets[0].per_parent.tolist())
 
 

@@ -94,14 +94,10 @@ def rows_of(
             continue
         values = values_of(one, takes_int64=takes_int64)
         if one.field.is_dynamic:
-            keys = (
-                None
-                if {one.field.name, "$meta"} & set(requested)
-                else [name for name in requested if name not in static]
-            )
+            keys = None if {one.field.name, "$meta"} & set(requested) else set(requested) - static
             for row, value in zip(rows, values, strict=True):
                 document = msgspec.json.decode(value or b"{}", type=dict[str, Any])
-                row.update(document if keys is None else {key: document[key] for key in keys if key in document})
+                row.update(document if keys is None else {key: document[key] for key in document if key in keys})
         else:
             for row, value in zip(rows, values, strict=True):
                 row[one.field.name] = value

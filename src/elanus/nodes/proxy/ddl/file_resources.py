@@ -13,12 +13,14 @@ import msgspec
 from elanus.base.errors import StorageError
 from elanus.base.limits import KIB, MIB
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.offload import run_or_offload
 from elanus.base.telemetry.events import Events
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.file_resources import FileResource
 from elanus.model.schema import ANALYZER_FILES, FieldSchema
 from elanus.objects import paths
 from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore
+from elanus.text.analyzer import make_analyzer
 from elanus.text.errors import AnalyzerError
 from elanus.text.fields import is_analyzed
 from elanus.text.files import FILE_BYTES_MAX, compress_files, file_references, with_files
@@ -28,6 +30,7 @@ from elanus.text.parameters import decode_parameters
 RESOURCE_COUNT_MAX: Final = 256
 NAME_BYTES_MAX: Final = 255
 _RECORD_BYTES_MAX: Final = 8 * KIB
+_PARAMETER_CHARACTER_US: Final = 0.5
 _LOGGED_CHARACTERS_MAX: Final = 200
 
 
@@ -66,7 +69,10 @@ class FileResources:
 
     async def resolve_analyzer(self, parameters: str) -> str:
         files = await self._files_of(parameters, is_multi=False)
-        return await self._runtime.compute.run(with_files, parameters, files) if files else parameters
+        compute = self._runtime.compute
+        resolved = await compute.run(with_files, parameters, files) if files else parameters
+        await run_or_offload(compute, _PARAMETER_CHARACTER_US * len(resolved), make_analyzer, resolved)  # It is cached.
+        return resolved
 
     async def resolved_field(self, field: FieldSchema) -> FieldSchema:
         """Return a new field with a copy of its analyzers' files. Raises BadParameterError for an unusable option."""
@@ -83,12 +89,12 @@ class FileResources:
 
     async def _files_of(self, parameters: str, *, is_multi: bool) -> str:
         """Check an analyzer's options and return its packed files, or "" if it names none. Raises AnalyzerError."""
-        found = list(components(decode_parameters(parameters), is_multi=is_multi))
-        ignored = ", ".join(f"{name} of {one.kind}" for one in found for name in ignored_options(one))
+        cost_us = _PARAMETER_CHARACTER_US * len(parameters)
+        ignored, references = await run_or_offload(self._runtime.compute, cost_us, _inspect, parameters, is_multi)
         if ignored:
             self._events.warning("analyzer.options_ignored", options=ignored[:_LOGGED_CHARACTERS_MAX])
         files: dict[str, bytes] = {}
-        for name, file_name in file_references(found):
+        for name, file_name in references:
             resource = await self._registered(paths.file_resource(name))
             if resource is None:
                 raise AnalyzerError(f"file resource {name} not found; register it with add_file_resource")
@@ -124,3 +130,10 @@ class FileResources:
                 f"{resource.path} is too large: an analyzer's files may total {FILE_BYTES_MAX // MIB} MiB"
             )
         return content
+
+
+def _inspect(parameters: str, is_multi: bool) -> tuple[str, list[tuple[str, str]]]:
+    """Return an analyzer's ignored options as text, and the resource and file name of each file that it uses."""
+    found = list(components(decode_parameters(parameters), is_multi=is_multi))
+    ignored = ", ".join(f"{name} of {one.kind}" for one in found for name in ignored_options(one))
+    return ignored, list(file_references(found))

@@ -15,6 +15,7 @@ from elanus.nodes.proxy.explain.advice import advice_for
 from elanus.nodes.proxy.explain.why_not import diagnose
 from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
 from elanus.nodes.proxy.reads.reader import Reader
+from elanus.nodes.proxy.reads.request_size import claim_filters
 from elanus.nodes.proxy.shard_router import ShardRouter
 
 
@@ -54,4 +55,5 @@ class Explainer:
 
     async def why_not(self, request: SearchRequest, key: str) -> WhyNot:
         check_known_name(request)
-        return await self._routes.with_entry(request, lambda entry: diagnose(self._reader, entry, request, key))
+        with await claim_filters(self._runtime, request):
+            return await self._routes.with_entry(request, lambda entry: diagnose(self._reader, entry, request, key))

@@ -7,6 +7,7 @@ search's conditions to the row one at a time, in the order of `Cause`, until one
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 
 from elanus.base.limits import TOP_K_MAX
 from elanus.base.parse_int import parse_int64
+from elanus.expr import Filter
 from elanus.functions.score_parameters import ranker_of
 from elanus.index.effort import EFFORT, effort_parameters
 from elanus.index.registry import find_index_type
@@ -27,10 +29,11 @@ from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.explain.clauses import evaluate_clauses
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.exact import exact, listed, with_params
-from elanus.nodes.proxy.reads.filters import checked_filter
+from elanus.nodes.proxy.reads.filters import bind_read_filter, checked_filter_offloaded
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of
 from elanus.nodes.proxy.reads.reduce import merge_parts, page_of
-from elanus.nodes.proxy.reads.search_plan import SearchPlan, iterates, search_plan
+from elanus.nodes.proxy.reads.request_size import run_by_size
+from elanus.nodes.proxy.reads.search_plan import SearchPlan, iterates, search_plan_offloaded
 
 RANK_DEPTHS: Final = (1024, TOP_K_MAX)
 """The limits of the exact searches that look for the row's rank."""
@@ -46,8 +49,11 @@ async def diagnose(reader: Reader, entry: AdmittedEntry, request: SearchRequest,
     Raises BadParameterError unless there is one query and a valid key, and UnsupportedError for a search whose hits
     are not simply the nearest rows.
     """
-    plan = search_plan(entry, request)
-    _check_supported(entry, request, plan)
+    plan = await search_plan_offloaded(reader.compute, entry, request)
+    await run_by_size(reader.compute, request.function_score, _check_supported, entry, request, plan)
+    bound = await bind_read_filter(reader.compute, entry, request, plan.read.timezone)
+    if bound.sample is not None:
+        raise UnsupportedError("why_not with random_sample, which passes other rows each time")
     typed_key = key if entry.primary.data_type.is_string else parse_int64(key)
     if typed_key is None:
         raise BadParameterError(f"the primary key {entry.primary.name} is an Int64, but the id is {_quote(key)}")
@@ -69,8 +75,6 @@ def _check_supported(entry: AdmittedEntry, request: SearchRequest, plan: SearchP
     score = request.function_score
     if plan.offset and (plan.order or (score is not None and ranker_of(score, entry.schema, 1) is not None)):
         raise UnsupportedError("why_not with an offset into reordered hits (add the offset to the limit instead)")
-    if checked_filter(entry, request.filter, request.templates, zone=plan.read.timezone).sample is not None:
-        raise UnsupportedError("why_not with random_sample, which passes other rows each time")
 
 
 def _ranking_fields(plan: SearchPlan) -> tuple[int, ...]:
@@ -185,7 +189,7 @@ class _Diagnosis:
     async def _check_row(self) -> WhyNot | None:
         """Check the row's own values: its vector and the fields that the filter reads."""
         entry, read, field = self._entry, self._read, self._plan.field
-        bound_filter = checked_filter(entry, read.filter, read.templates, zone=read.timezone).field_ids
+        bound_filter = (await self._bind(read.filter, read.templates)).field_ids
         may_be_null = (field.nullable or field.is_function_output) and not field.holds_terms
         if not read.filter and not may_be_null:
             return None
@@ -218,11 +222,15 @@ class _Diagnosis:
             "casts": read.casts,
         }
         try:
-            checked_filter(self._entry, passing["filter"], passing["templates"], zone=read.timezone)
+            await self._bind(passing["filter"], passing["templates"])
         except BadParameterError:
             return  # The filter cannot be combined with another, or nested any deeper.
         if (await self._lookup(**scope, **passing)).row_count:
             self._only_row = passing
+
+    async def _bind(self, text: str, templates: Mapping[str, Any]) -> Filter:
+        zone = self._read.timezone or self._entry.timezone
+        return await checked_filter_offloaded(self._reader.compute, self._entry, text, templates, zone)
 
     async def _score_alone(self) -> Hits:
         alone = replace(exact(self._read), **self._only_row)

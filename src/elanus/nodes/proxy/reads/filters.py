@@ -12,12 +12,14 @@ from typing import Any
 
 from elanus.base.chunked_numpy import distinct
 from elanus.base.errors import ElanusError
+from elanus.base.limits import PREDICATE_COUNT_MAX
 from elanus.base.runtime.interfaces import Compute
 from elanus.expr.binding.bound_tree import Always, Filter
 from elanus.expr.errors import FilterError, UnknownFunctionError
 from elanus.expr.filters import named_values, parse_filter, parse_filter_offloaded
 from elanus.model.columns import Column, Values
 from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.requests import QueryRequest, SearchRequest
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.search_plan import SearchPlan
 from elanus.rows.routing import hashed_partitions, numbered_partitions
@@ -45,6 +47,16 @@ async def checked_filter_offloaded(
         return await parse_filter_offloaded(compute, text, entry.schema, templates, zone, entry.casts)
     except FilterError as error:
         raise _refusal(error, plan) from None
+
+
+async def bind_read_filter(
+    compute: Compute, entry: CollectionEntry, request: SearchRequest | QueryRequest, zone: str
+) -> Filter:
+    """Bind the filter of a client's read. Unlike that of a write, it has a limit on its predicates."""
+    bound = await checked_filter_offloaded(compute, entry, request.filter, request.templates, zone or entry.timezone)
+    if bound.predicate_count > PREDICATE_COUNT_MAX:
+        raise BadParameterError(f"a read's filter may have {PREDICATE_COUNT_MAX} conditions: list values with `in`")
+    return bound
 
 
 def _refusal(error: FilterError, plan: str) -> ElanusError:

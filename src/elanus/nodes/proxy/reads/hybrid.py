@@ -19,6 +19,8 @@ from elanus.functions.score_parameters import check_search_count, fit_to_window,
 from elanus.model.chains import Chain
 from elanus.model.columns import Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
+from elanus.model.read_limits import check_option_bytes, check_sub_search_count
+from elanus.model.read_shape import encode_shape
 from elanus.model.reads import Grouping, Hits, ShardRead
 from elanus.model.requests import HybridSearchRequest, OutgoingField, SearchReply, SearchRequest
 from elanus.model.types import Metric
@@ -27,10 +29,11 @@ from elanus.nodes.proxy.reads.consistency import Freshness, freshness
 from elanus.nodes.proxy.reads.fetch_by_key import fetch_by_key
 from elanus.nodes.proxy.reads.function_chains import chained_hits, check_rerank_models
 from elanus.nodes.proxy.reads.grouping import grouping_of, outgoing_groups
-from elanus.nodes.proxy.reads.outputs import outgoing, resolve_outputs
+from elanus.nodes.proxy.reads.outputs import check_output_count, outgoing, resolve_outputs
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of, with_fields
 from elanus.nodes.proxy.reads.reduce import page_of, round_half_up
 from elanus.nodes.proxy.reads.request_scores import build_score_field, parse_score_names
+from elanus.nodes.proxy.reads.request_size import run_by_size
 from elanus.nodes.proxy.reads.rerank import check_model, rank
 from elanus.nodes.proxy.reads.search_by_ids import no_hits, spread
 from elanus.nodes.proxy.reads.search_plan import (
@@ -38,16 +41,15 @@ from elanus.nodes.proxy.reads.search_plan import (
     check_round_decimal,
     iterates,
     result_window,
-    search_plan,
+    search_plan_offloaded,
 )
-from elanus.nodes.proxy.reads.shards import ShardFanOut
+from elanus.nodes.proxy.reads.shards import READS_PER_TURN, ShardFanOut
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.rows.time_and_geometry import time_form_of
 from elanus.search.grouping.collapse import BEST, collapse_elements
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
 
-SEARCH_COUNT_MAX: Final = 1024
 SPARED_VALUES_MIN: Final = 512
 """Fetching this many values of candidates in vain costs as much as a second round of calls to the shards."""
 LATE_HITS_MAX: Final = 1024
@@ -115,7 +117,8 @@ class HybridReader:
     async def _search(self, entry: AdmittedEntry, request: HybridSearchRequest) -> SearchReply:
         entry.require_loaded("search")
         query_count = _query_count(request)
-        ranking = _ranking(entry, request, query_count)
+        compute, options = self._reader.compute, (request.rank_params, request.function_score, request.chains)
+        ranking = await run_by_size(compute, options, _ranking, entry, request, query_count)
         check_model(entry, ranking.ranker)
         score_numbers = parse_score_names(request.output_fields, len(request.requests))
         if score_numbers:
@@ -124,17 +127,23 @@ class HybridReader:
         outputs = resolve_outputs(entry, request.output_fields, with_primary=False)
         time_form = time_form_of(_time_params(request), entry.timezone)
         fresh = freshness(request.consistency, entry)
-        singles = [await self._single(entry, request, one, ranking, fresh) for one in request.requests]
+        singles = []
+        for number, one in enumerate(request.requests, 1):
+            singles.append(await self._single(entry, request, one, ranking, fresh))
+            if number % READS_PER_TURN == 0:
+                await self._reader.clock.sleep(0)
         fused = None
         if _fetches_late(singles, ranking, query_count):
             fused = await self._fuse_and_fetch(entry, singles, ranking, query_count)
         if fused is None:
             fused = await self._fuse(entry, singles, ranking, query_count)
         hits = fused.page
-        fields = outgoing(outputs, hits.fields, len(hits.keys), time_form)
+        fields = await run_or_offload(
+            compute, merging_us([hits]), outgoing, outputs, hits.fields, len(hits.keys), time_form
+        )
         if score_numbers:
             cost_us = merging_us(fused.parts) + len(score_numbers) * merging_us([hits])
-            fields += await run_or_offload(self._reader.compute, cost_us, _score_fields, score_numbers, singles, fused)
+            fields += await run_or_offload(compute, cost_us, _score_fields, score_numbers, singles, fused)
         return SearchReply(
             collection=entry.name,
             primary_field=entry.primary.name,
@@ -197,11 +206,12 @@ class HybridReader:
         fresh: Freshness,
     ) -> _SubSearch:
         request = _narrow(whole, one, ranking.offset + ranking.limit)
-        if request.function_score is not None and ranker_of(request.function_score, entry.schema, 1) is not None:
+        compute, score = self._reader.compute, request.function_score
+        if score is not None and await run_by_size(compute, score, ranker_of, score, entry.schema, 1) is not None:
             raise RequestError("a single search of a hybrid search takes boosts only, no ranker")
         if any(chain.stage == Stage.WHOLE for chain in request.chains):
             raise BadParameterError("function chain stage L2Rerank is not supported in one search of a hybrid search")
-        plan, positions = search_plan(entry, request, is_part=True), None
+        plan, positions = await search_plan_offloaded(compute, entry, request, is_part=True), None
         if request.ids is not None:
             request, positions = await self._reader.with_stored_vectors(entry, request, plan, fresh)
             if not len(positions):
@@ -271,11 +281,18 @@ def _rows_of(singles: Sequence[_SubSearch], parts: Sequence[Hits]) -> list[Hits]
     ]
 
 
+def check_searches(request: HybridSearchRequest) -> None:
+    """Raise RequestError if the sub-searches are too many, or their options too long."""
+    check_sub_search_count(len(request.requests))
+    check_output_count(request.output_fields)
+    own = [(one.params, one.function_score, one.chains, one.highlighter) for one in request.requests]
+    shared = request.output_fields, request.partitions, request.rank_params
+    check_option_bytes(len(encode_shape(own)) + len(encode_shape(shared)))
+
+
 def _query_count(request: HybridSearchRequest) -> int:
     if not request.requests:
         raise RequestError("no ann search requests")
-    if len(request.requests) > SEARCH_COUNT_MAX:
-        raise RequestError(f"maximum of ann search requests is {SEARCH_COUNT_MAX}")
     counts = {query_count_of(one) for one in request.requests}
     if len(counts) > 1:
         raise RequestError("sub search request nq should be the same")

@@ -25,7 +25,7 @@ from elanus.model.requests import SearchReply, SearchRequest
 from elanus.nodes.proxy.collection_info import AdmittedEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.reads.search_plan import iterates, query_bytes, search_plan
+from elanus.nodes.proxy.reads.search_plan import iterates, query_bytes, search_plan_offloaded
 from elanus.nodes.proxy.shard_router import ShardRouter
 
 CACHED_ITERATORS_MAX: Final = 4096
@@ -47,7 +47,7 @@ class LegacyIteratorReader:
 
     async def search_entry(self, request: SearchRequest, entry: AdmittedEntry) -> SearchReply:
         """Like `search`, in a collection that the caller has looked up."""
-        plan = search_plan(entry, request)
+        plan = await search_plan_offloaded(self._reader.compute, entry, request)
         timestamp = freshness(request.consistency, entry, is_iterator=True).at_timestamp
         is_first = not timestamp if entry.pin is None else entry.pin.is_first_page
         if not is_first:

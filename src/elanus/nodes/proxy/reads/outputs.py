@@ -10,9 +10,11 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from elanus.base.limits import OUTPUT_FIELD_COUNT_MAX
 from elanus.expr.field_paths import FieldPath
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type
 from elanus.model.errors import RequestError
+from elanus.model.read_limits import check_count
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
 from elanus.model.statements import PLAIN_TYPES
@@ -23,7 +25,7 @@ from elanus.nodes.proxy.reads.request_scores import SCORE_PREFIX
 from elanus.rows.time_and_geometry import TimeForm, to_output_field
 from elanus.search.merging.path_values import decode_sort_keys
 
-_DYNAMIC_NAME: Final = re.compile(r"""(?:\w+|\$meta)(?:\[(?:"[^"]*"|'[^']*'|\d+)\])*""")
+_DYNAMIC_NAME: Final = re.compile(r"""(?:\w++|\$meta)(?:\[(?:"[^"]*+"|'[^']*+'|\d++)\])*+""")
 
 
 class Outputs(NamedTuple):
@@ -50,10 +52,11 @@ def resolve_outputs(entry: CollectionEntry, requested: Sequence[str], *, with_pr
     Names are returned as requested, so pymilvus finds no key for `$meta["k"]`, as with Milvus. `with_primary` adds the
     primary key.
     """
+    check_output_count(requested)
     names: dict[str, None] = {}
     fields: dict[str, FieldSchema] = {}
     keys: dict[str, None] = {}
-    for name in requested:
+    for name in dict.fromkeys(requested):
         if name == "*":
             # Oldest first: clients let a field added later override a dynamic key of the same name.
             for field in sorted(entry.schema.fields, key=lambda one: one.field_id):
@@ -80,6 +83,11 @@ def resolve_outputs(entry: CollectionEntry, requested: Sequence[str], *, with_pr
     return Outputs(
         tuple(names), tuple(fields.values()), tuple(field.field_id for field in fields.values()), tuple(keys)
     )
+
+
+def check_output_count(requested: Sequence[str]) -> None:
+    """Raise BadParameterError if a read names too many output fields."""
+    check_count(len(requested), OUTPUT_FIELD_COUNT_MAX, "output fields")
 
 
 def _key_in(name: str) -> str:

@@ -23,7 +23,7 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 R = TypeVar("R", SearchRequest, QueryRequest)
 
 _ALL_FIELDS: Final = "*"
-_NAME: Final = re.compile(r"(?<![\w\[\"'])[$\w]+(?![$\w(])")
+_NAME: Final = re.compile(r"(?<![$\w\[\"'])[$\w]++(?!\()")
 """In an output or an order: a word that is neither a function nor within brackets."""
 
 

@@ -17,6 +17,8 @@ from msgspec.structs import replace
 from elanus.base.errors import DiskFullError, UnavailableError, suppress_transient
 from elanus.base.parse_int import parse_int64
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.offload import run_or_offload
+from elanus.expr.filters import parsing_us
 from elanus.model.errors import BadParameterError, StaleCacheError
 from elanus.model.history import HOLD_ID_LENGTH, HOLD_PARAMETER, LEASE_MS_MAX, LEASE_PARAMETER, LeaseReply, LeaseRequest
 from elanus.model.reads import ShardRead
@@ -81,7 +83,8 @@ class PinnedReader:
         hold = _parse_hold(request.params)
         is_first_page = not fresh.at_timestamp
         timestamp = fresh.at_timestamp or await self.choose_timestamp(entry, fresh)
-        request = with_past_names(entry, request, timestamp)
+        if timestamp < entry.view.name_changes.last_changed_at:
+            request = await self._reader.compute.run(with_past_names, entry, request, timestamp)
         request = replace(request, consistency=Consistency(guarantee_timestamp=timestamp))
         if hold is not None and (is_first_page or is_as_of):
             await self._start_hold(entry, timestamp, hold)
@@ -124,7 +127,10 @@ class PinnedReader:
 
         Raises RequestError if a name in the `filter` meant something else then.
         """
-        check_past_filter(entry, filter, timestamp)
+        if timestamp < entry.view.name_changes.last_changed_at:
+            await run_or_offload(
+                self._reader.compute, parsing_us(filter, None), check_past_filter, entry, filter, timestamp
+            )
         now_ms = self._clock.now_ms()
         retained_from = entry.view.retained_from(now_ms)
         # A hold that was given back or ended does not start again. Its readers go on like any iterator.

@@ -40,8 +40,9 @@ from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of, search_reply, with_fields, with_ttl_at
 from elanus.nodes.proxy.reads.reduce import merge_parts
+from elanus.nodes.proxy.reads.request_size import run_by_size
 from elanus.nodes.proxy.reads.rerank import check_model, rank
-from elanus.nodes.proxy.reads.search_plan import SearchPlan, query_bytes, search_plan
+from elanus.nodes.proxy.reads.search_plan import SearchPlan, query_bytes, search_plan_offloaded
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.search.merging.reduce import empty_hits
 
@@ -116,14 +117,14 @@ class IteratorReader:
 
     async def search_entry(self, request: SearchRequest, entry: AdmittedEntry) -> SearchReply:
         """Like `search`, in a collection that the caller has looked up."""
-        plan = search_plan(entry, request)
+        plan = await search_plan_offloaded(self._reader.compute, entry, request)
         if query_count_of(request) != 1:
             raise RequestError("search_iterator_v2 does not support processing multiple vectors simultaneously")
         assert plan.iterator is not None
         fresh = freshness(request.consistency, entry, is_iterator=True)
-        ranker = None
-        if request.function_score is not None:
-            ranker = ranker_of(request.function_score, entry.schema, 1)
+        ranker, score = None, request.function_score
+        if score is not None:
+            ranker = await run_by_size(self._reader.compute, score, ranker_of, score, entry.schema, 1)
             if isinstance(ranker, MmrRanker):
                 raise UnsupportedError("the mmr reranker in a search iterator")
             check_search_count(ranker, 1)

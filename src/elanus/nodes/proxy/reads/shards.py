@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -26,6 +26,9 @@ from elanus.nodes.proxy.shard_router import ShardRouter
 
 T = TypeVar("T")
 P = TypeVar("P", Hits, QueryResult)
+
+READS_PER_TURN: Final = 16
+"""The reads of one request that start in one iteration of the event loop. Each has a `LoopBudget` of its own."""
 
 
 class ShardFanOut:
@@ -94,7 +97,10 @@ class ShardFanOut:
             if len(reads) == 1:
                 return [[response] for response in first]
             pinned = tuple(response.read_timestamp for response in first)
-            further = await asyncio.gather(*[_read_all(node, vchannels, read, pinned, kind) for read in reads[1:]])
+            further: list[Sequence[P]] = []
+            for start in range(1, len(reads), READS_PER_TURN):
+                batch = reads[start : start + READS_PER_TURN]
+                further += await asyncio.gather(*[_read_all(node, vchannels, read, pinned, kind) for read in batch])
             return list(zip(first, *further, strict=True))
 
         results = await self._read_from_any(shards, read_at)

@@ -1,0 +1,61 @@
+"""Bounds what a read's own texts cost: its options have a limit, and its filters are charged to the memory budget."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Final, TypeVar
+
+from elanus.base.limits import KIB
+from elanus.base.runtime.interfaces import Compute, Runtime
+from elanus.expr.filters import BYTES_PER_CHARACTER_MAX, estimate_parsed_bytes
+from elanus.model.read_limits import check_option_bytes, claim_memory
+from elanus.model.read_shape import encode_shape
+from elanus.model.requests import HybridSearchRequest, QueryRequest, SearchRequest
+
+T = TypeVar("T")
+
+INLINE_OPTION_BYTES_MAX: Final = KIB
+"""Names and parameters take up to a few microseconds for each byte to resolve."""
+_UNCLAIMED: Final = nullcontext()
+
+
+async def run_by_size(compute: Compute, options: object, resolve: Callable[..., T], *arguments: Any) -> T:
+    """Call `resolve`, which interprets some of a read's `options`: on a thread, if they are long.
+
+    Raises BadParameterError if they are too long.
+    """
+    size_bytes = len(encode_shape(options))
+    if size_bytes <= INLINE_OPTION_BYTES_MAX:
+        return resolve(*arguments)
+    check_option_bytes(size_bytes)
+    return await compute.run(resolve, *arguments)
+
+
+async def claim_filters(
+    runtime: Runtime, request: SearchRequest | HybridSearchRequest | QueryRequest
+) -> AbstractContextManager[None]:
+    """Return the claim on the memory of the request's parsed filters. Raises as `claim_memory` does.
+
+    They are measured only if their length alone does not show that they are harmless.
+    """
+    texts, memory = _list_filters(request), runtime.memory
+    if BYTES_PER_CHARACTER_MAX * sum(map(len, texts)) <= memory.step_bytes_max:
+        return _UNCLAIMED
+    size_bytes = await runtime.compute.run(_estimate_all, texts, memory.request_bytes_max)
+    return claim_memory(memory, size_bytes, "send a shorter filter")
+
+
+def _list_filters(request: SearchRequest | HybridSearchRequest | QueryRequest) -> list[str]:
+    if isinstance(request, HybridSearchRequest):
+        return [text for search in request.requests for text in _list_filters(search)]
+    if isinstance(request, QueryRequest) or request.function_score is None:
+        return [request.filter]
+    return [request.filter, *(function.params.get("filter", "") for function in request.function_score.functions)]
+
+
+def _estimate_all(texts: Sequence[str], bytes_max: int) -> int:
+    size_bytes = 0
+    for text in texts:
+        size_bytes += estimate_parsed_bytes(text, bytes_max - size_bytes)
+    return size_bytes

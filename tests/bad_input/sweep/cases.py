@@ -308,7 +308,9 @@ for name, limit in (("searches", 10), ("deep_searches", 16384)):
     )
 add("empty_searches", lambda n: grpc_hybrid(Repeated({}, n)), lambda n: rest_hybrid(Repeated({"data": []}, n)))
 add("shared_filter", rest=lambda n: rest_hybrid([SUB_SEARCH] * 1024, filter=FILTERS["comparisons"](n)), counts=(100,))
-add("shared_outputs", lambda n: grpc_hybrid([search_message()] * 1024, output_fields=numbered("k%d", n)))
+add(
+    "shared_outputs", lambda n: grpc_hybrid([search_message()] * 1024, output_fields=numbered("k%d", n)), counts=(5000,)
+)
 add("shared_partitions", rest=lambda n: rest_hybrid([SUB_SEARCH] * 1024, partitionNames=Repeated("_default", n)))
 add(
     "scores",

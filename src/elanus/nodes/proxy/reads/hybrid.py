@@ -8,10 +8,12 @@ grow with the offset: all pages are slices of one ranking, which ends with the s
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from typing import Final, NamedTuple
 
 import msgspec
 
+from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.offload import run_or_offload
 from elanus.functions.chains import Stage, merging_chain
 from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker, MinMaxRanker, MmrRanker
@@ -19,7 +21,7 @@ from elanus.functions.score_parameters import check_search_count, fit_to_window,
 from elanus.model.chains import Chain
 from elanus.model.columns import Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
-from elanus.model.read_limits import check_option_bytes, check_sub_search_count
+from elanus.model.read_limits import check_option_bytes, check_sub_search_count, claim_memory
 from elanus.model.read_shape import encode_shape
 from elanus.model.reads import Grouping, Hits, ShardRead
 from elanus.model.requests import HybridSearchRequest, OutgoingField, SearchReply, SearchRequest
@@ -50,6 +52,8 @@ from elanus.search.grouping.collapse import BEST, collapse_elements
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
 
+_PLAN_EXPANSION: Final = 8
+"""The memory of a plan for each byte of its names."""
 SPARED_VALUES_MIN: Final = 512
 """Fetching this many values of candidates in vain costs as much as a second round of calls to the shards."""
 LATE_HITS_MAX: Final = 1024
@@ -281,13 +285,18 @@ def _rows_of(singles: Sequence[_SubSearch], parts: Sequence[Hits]) -> list[Hits]
     ]
 
 
-def check_searches(request: HybridSearchRequest) -> None:
-    """Raise RequestError if the sub-searches are too many, or their options too long."""
+def claim_searches(memory: MemoryBudget, request: HybridSearchRequest) -> AbstractContextManager[None]:
+    """Return the claim on the memory of the sub-searches' plans, each of which resolves the names that they share.
+
+    Raises RequestError if the sub-searches are too many, or their options too long.
+    """
     check_sub_search_count(len(request.requests))
     check_output_count(request.output_fields)
     own = [(one.params, one.function_score, one.chains, one.highlighter) for one in request.requests]
-    shared = request.output_fields, request.partitions, request.rank_params
-    check_option_bytes(len(encode_shape(own)) + len(encode_shape(shared)))
+    shared_bytes = len(encode_shape((request.output_fields, request.partitions, request.rank_params)))
+    check_option_bytes(len(encode_shape(own)) + shared_bytes)
+    size_bytes = _PLAN_EXPANSION * shared_bytes * len(request.requests)
+    return claim_memory(memory, size_bytes, "send fewer searches, output fields or partitions")
 
 
 def _query_count(request: HybridSearchRequest) -> int:

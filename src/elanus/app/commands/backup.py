@@ -21,6 +21,7 @@ from elanus.app.admin.continuous_backup import BackupSchedule, ContinuousBackup
 from elanus.app.admin.restore import RestoreSelection, restore
 from elanus.app.bucket.inspection import open_backup_source
 from elanus.app.commands.connection import Connection
+from elanus.app.commands.terminal import write_error, write_output
 from elanus.app.config.local_paths import is_bucket_url, local_path_fault
 from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings
@@ -135,7 +136,7 @@ async def _back_up_continuously(args: argparse.Namespace, runtime: Runtime) -> N
 def _print_report(report: BackupReport, deleted_count: int = 0) -> None:
     backup = report.backup
     deleted = f"; {deleted_count} older ones deleted" if deleted_count else ""
-    sys.stdout.write(
+    write_output(
         f"backup {backup.name} of {backup.time}: {len(backup.moment.collections)} collections, "
         f"{report.bytes // MIB} MiB, {report.copied_bytes // MIB} MiB copied now{deleted}\n"
     )
@@ -154,7 +155,7 @@ def list_backups(args: argparse.Namespace) -> None:
             if args.verify:
                 raise BackupError(f"there is no backup to verify: {advice}")
             _print_progress(f"there is no backup: {advice}")
-        sys.stdout.writelines(map(_line, backups))
+        write_output("".join(map(_line, backups)))
         _print_ranges(backups)
         if args.verify and (keys := await _damaged_keys(runtime, location, backups)):
             problems.append(
@@ -176,12 +177,12 @@ def _line(backup: BackupSummary) -> str:
 def _print_ranges(backups: Sequence[BackupSummary]) -> None:
     """Print each store's restorable times. Scripts read one line for each single backup from standard output."""
     sys.stdout.flush()
-    output = sys.stdout if any(backup.is_continuous for backup in backups) else sys.stderr
+    write = write_output if any(backup.is_continuous for backup in backups) else write_error
     for cluster_id in dict.fromkeys(backup.cluster_id for backup in backups if backup.cluster_id):
         for earliest_ms, latest_ms in restorable_ranges(
             [backup for backup in backups if backup.cluster_id == cluster_id]
         ):
-            output.write(f"restorable: {format_time(earliest_ms)} to {format_time(latest_ms)}  store {cluster_id}\n")
+            write(f"restorable: {format_time(earliest_ms)} to {format_time(latest_ms)}  store {cluster_id}\n")
 
 
 async def _damaged_keys(runtime: Runtime, location: BackupLocation, backups: Sequence[BackupSummary]) -> list[str]:
@@ -218,7 +219,7 @@ def restore_backup(args: argparse.Namespace) -> None:
         names = ", ".join(sorted(f"{entry.database}/{entry.collection.name}" for entry in restored))
         return f"restored from {backup.name} of {backup.time}: {names or 'no collection'}\n"
 
-    sys.stdout.write(_run(run))
+    write_output(_run(run))
 
 
 async def _newest(location: BackupLocation, prefix: str) -> Backup:
@@ -294,4 +295,4 @@ def backup_directory(location: str) -> str:
 
 
 def _print_progress(text: str) -> None:
-    sys.stderr.write(f"{text}\n")
+    write_error(f"{text}\n")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
@@ -12,6 +11,7 @@ from typing import Final
 from elanus.app.commands import flags
 from elanus.app.commands.cluster_connection import ClusterConnection, connect_to_cluster
 from elanus.app.commands.status_text import table
+from elanus.app.commands.terminal import write_output
 from elanus.app.config.settings import SettingsError
 from elanus.base.errors import OutcomeUnknownError, UnavailableError
 from elanus.meta.catalog import fetch_all
@@ -42,7 +42,7 @@ def _run(args: argparse.Namespace, command: Callable[[ClusterConnection], Awaita
         async with connect_to_cluster(settings) as cluster:
             return await command(cluster)
 
-    sys.stdout.write(asyncio.run(main()))
+    write_output(asyncio.run(main()))
 
 
 async def balance(cluster: ClusterConnection, change: str | None) -> str:

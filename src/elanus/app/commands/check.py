@@ -24,6 +24,7 @@ from elanus.app.bucket.journal import load_metadata
 from elanus.app.bucket.stores import take_over
 from elanus.app.commands.backup import backup_directory
 from elanus.app.commands.connection import Connection
+from elanus.app.commands.terminal import rewrite_line, write_output
 from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings, SettingsError
@@ -78,7 +79,7 @@ def run_check(args: argparse.Namespace) -> None:
             return await check_store(store, _show_progress)
 
     report = _run(check)
-    sys.stdout.write(_json(report) if args.json else _text(report))
+    write_output(_json(report) if args.json else _text(report))
     sys.stdout.flush()
     if report.problems:
         raise CorruptedError(f"problems found: {len(report.problems)}; `elanus repair` shows what it can do about them")
@@ -111,7 +112,7 @@ async def _repair(target: _Target, backups: Sequence[ObjectStore], args: argpars
             if args.meta and store.meta is not None:
                 report.problems += await check_broker_wal(store, store.meta, os.environ, _print_line)
             steps = await plan_repair(store, report.problems, backups)
-        sys.stdout.write(_text(report))
+        write_output(_text(report))
         if not report.problems:
             return
         for step in steps:
@@ -144,7 +145,7 @@ def _advice(report: CheckReport, steps: Sequence[Step], args: argparse.Namespace
 def _confirms(count: int, total: int) -> bool:
     if not sys.stdin.isatty():
         return False
-    sys.stdout.write("Take these steps? [y/N] " if count == total else f"Take the {count} that lose nothing? [y/N] ")
+    write_output("Take these steps? [y/N] " if count == total else f"Take the {count} that lose nothing? [y/N] ")
     sys.stdout.flush()
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
@@ -224,7 +225,7 @@ def _json(value: object) -> str:
 
 
 def _print_line(text: str) -> None:
-    sys.stdout.write(f"{text}\n")
+    write_output(f"{text}\n")
     sys.stdout.flush()
 
 
@@ -232,5 +233,4 @@ def _show_progress(done: int, total: int) -> None:
     """Draw a progress bar on a terminal, and erase it at the end."""
     if sys.stderr.isatty():
         bar = f"[{'#' * (BAR_WIDTH * done // total):<{BAR_WIDTH}}] {100 * done // total} %" if done < total else ""
-        sys.stderr.write(f"\r\x1b[K{bar}")
-        sys.stderr.flush()
+        rewrite_line(bar)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from elanus.app.commands import flags, status
 from elanus.app.commands.server_status import json_text, show
+from elanus.app.commands.terminal import write_output
 from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import UNIX_PATH_BYTES_MAX, ClusterSettings, SettingsError
 from elanus.app.distributed import supervisor
@@ -92,7 +93,7 @@ def _sockets(cluster: ClusterSettings, directory: Path) -> Path | None:
 
 
 def _print_line(line: str) -> None:
-    sys.stdout.write(line)
+    write_output(line)
     sys.stdout.flush()
 
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 from contextlib import suppress
 from typing import Final
 
 from elanus.app.commands.route_session import RouteSession, open_session
 from elanus.app.commands.status_text import table
-from elanus.app.commands.terminal import ask, print_note
+from elanus.app.commands.terminal import ask, print_note, write_output
 from elanus.app.commands.undo_advice import describe_undrop
 from elanus.base.counts import count_of
 from elanus.base.errors import ElanusError
@@ -26,10 +25,10 @@ def run_list(args: argparse.Namespace) -> None:
         }
     if args.json:
         entries = [{"name": name, "rowCount": count} for name, count in counts.items()]
-        sys.stdout.write(f"{json.dumps(entries, indent=2)}\n")
+        write_output(f"{json.dumps(entries, indent=2)}\n")
     elif counts:
         rows = [(name, "?" if count is None else f"{count:,}") for name, count in counts.items()]
-        sys.stdout.write(table(("COLLECTION", "ROWS"), rows))
+        write_output(table(("COLLECTION", "ROWS"), rows))
     else:
         print_note("There are no collections.")
 

@@ -20,6 +20,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from elanus.app.commands.browser import open_in_browser
+from elanus.app.commands.terminal import escape_controls
 from elanus.base.errors import UnavailableError
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.interpreter import module_command
@@ -281,7 +282,7 @@ def fetch_model_files(tools: Tools) -> model_files.ModelFiles | None:
     try:
         return model_files.fetch_model(DEFAULT_EMBEDDING)
     except OSError as error:
-        tools.console.print(str(error).partition("\n")[0], markup=False, style="dim")
+        tools.console.print(escape_controls(str(error).partition("\n")[0]), markup=False, style="dim")
         tools.console.print("[bold]Without the model, a typed query is searched by words only, not by meaning.[/]\n")
         return None
 

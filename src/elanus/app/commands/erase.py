@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 import time
 from collections.abc import Callable
 from functools import partial
@@ -14,7 +13,7 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
 from elanus.app.commands.route_session import RouteSession, open_session
-from elanus.app.commands.terminal import ask
+from elanus.app.commands.terminal import ask, write_error, write_output
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.model.erasure import ErasureStage, ErasureState
@@ -40,10 +39,10 @@ def run(args: argparse.Namespace) -> None:
         try:
             state = _wait(partial(_post, session, "/elanus/erase/describe", args.collection))
         except KeyboardInterrupt:
-            sys.stderr.write("The erasure has not finished. Run the command again to wait for its end.\n")
+            write_error("The erasure has not finished. Run the command again to wait for its end.\n")
             raise
     text = msgspec.json.format(msgspec.json.encode(state).decode()) if args.json else _report(args.collection, state)
-    sys.stdout.write(text + "\n")
+    write_output(text + "\n")
 
 
 def _post(session: RouteSession, route: str, collection: str) -> ErasureState:
@@ -67,7 +66,7 @@ def _wait(poll: Callable[[], ErasureState]) -> ErasureState:
             steps = list(_TITLES).index(state.stage) + state.segments_total - state.segments_left
             bar.update(task, description=_activity(state), completed=steps, total=len(_TITLES) + state.segments_total)
             if not console.is_terminal and time.monotonic() >= line_s:
-                sys.stderr.write(_activity(state) + "\n")
+                write_error(_activity(state) + "\n")
                 line_s = time.monotonic() + LINE_S
             time.sleep(pauses.next_s())
     return state

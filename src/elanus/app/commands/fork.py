@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import argparse
 import secrets
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
 from elanus.app.commands.route_session import open_session
+from elanus.app.commands.terminal import write_error, write_output
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.model.history import TIME_PREFIX, format_time, parse_time
@@ -36,7 +36,7 @@ def run(args: argparse.Namespace) -> None:
                 time.sleep(pauses.next_s())
     if job["state"] == SnapshotRestoreState.FAILED:
         raise ElanusError(f"the fork failed: {job['reason']}")
-    sys.stdout.write(f"{args.target} is a fork of {args.collection}{time_text and f' as of {time_text}'}.\n")
+    write_output(f"{args.target} is a fork of {args.collection}{time_text and f' as of {time_text}'}.\n")
 
 
 @contextmanager
@@ -50,4 +50,4 @@ def _temporary_snapshot(post: Callable[[str, dict[str, Any]], Any], args: argpar
         try:
             post("snapshots/drop", snapshot)
         except ElanusError as error:
-            sys.stderr.write(f"Drop the snapshot {name} of {args.collection} later: {error.message}\n")
+            write_error(f"Drop the snapshot {name} of {args.collection} later: {error.message}\n")

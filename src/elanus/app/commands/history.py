@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 from typing import Any
 
 from elanus.app.commands.route_session import open_session
 from elanus.app.commands.status_text import table
+from elanus.app.commands.terminal import write_output
 from elanus.model.history import HISTORY_PROPERTY
 
 
@@ -16,7 +16,7 @@ def run(args: argparse.Namespace) -> None:
     """Run `elanus history`."""
     with open_session(args) as session:
         history = session.post("/elanus/history", {"collectionName": args.collection})
-    sys.stdout.write((json.dumps(history, indent=2) if args.json else _text(history["ranges"])) + "\n")
+    write_output((json.dumps(history, indent=2) if args.json else _text(history["ranges"])) + "\n")
 
 
 def _text(ranges: list[dict[str, Any]]) -> str:

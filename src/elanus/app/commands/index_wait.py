@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from elanus.app.commands.terminal import write_error
 from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer
 from elanus.model.types import IndexStatus
@@ -31,9 +31,9 @@ def flush_and_index(client: Any, collection: str, *, waits: bool) -> None:
         for name in client.list_indexes(collection) if waits else ():
             _show_progress(f"Indexing {name}", partial(_indexed_rows, client, collection, name))
     except pymilvus.MilvusException as error:
-        sys.stderr.write(f"The rows are written, but may not be indexed yet: {error.message}\n")
+        write_error(f"The rows are written, but may not be indexed yet: {error.message}\n")
     except KeyboardInterrupt:
-        sys.stderr.write("The rows are written, and indexing continues in the background.\n")
+        write_error("The rows are written, and indexing continues in the background.\n")
         raise
 
 
@@ -60,7 +60,7 @@ def _show_progress(title: str, poll: Callable[[], tuple[int, int]]) -> None:
             done = max(done, rows[0])  # A build that has ended counts again only when it is committed.
             bar.update(task, completed=done, total=rows[1])
             if not console.is_terminal and time.monotonic() >= line_s:
-                sys.stderr.write(f"{title}: {done:,} of {rows[1]:,} rows\n")
+                write_error(f"{title}: {done:,} of {rows[1]:,} rows\n")
                 line_s = time.monotonic() + LINE_S
             time.sleep(pause_s)
             pause_s = min(2 * pause_s, POLL_S_MAX)

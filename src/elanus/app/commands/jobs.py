@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 from typing import Any
 
 from elanus.app.commands.route_session import open_session
 from elanus.app.commands.status_text import table
-from elanus.app.commands.terminal import escape_controls
+from elanus.app.commands.terminal import escape_controls, write_output
 
 
 def run(args: argparse.Namespace) -> None:
@@ -21,7 +20,7 @@ def run(args: argparse.Namespace) -> None:
             reply = session.post("/elanus/jobs/cancel", {"jobId": args.cancel})
     if args.database:
         reply["jobs"] = [job for job in reply["jobs"] if job["database"] == args.database]
-    sys.stdout.write((json.dumps(reply, indent=2) if args.json else _format(reply["jobs"])) + "\n")
+    write_output((json.dumps(reply, indent=2) if args.json else _format(reply["jobs"])) + "\n")
 
 
 def _format(jobs: list[dict[str, Any]]) -> str:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 from typing import Any
 
 from elanus.app.commands.route_session import open_session
 from elanus.app.commands.status_text import table
+from elanus.app.commands.terminal import write_error, write_output
 from elanus.base.errors import ElanusError
 
 
@@ -18,14 +18,14 @@ def run(args: argparse.Namespace) -> None:
     with open_session(args) as session:
         reply = session.post(f"/elanus/keys/{args.operation}", body)
     if args.json:
-        sys.stdout.write(json.dumps(reply, indent=2) + "\n")
+        write_output(json.dumps(reply, indent=2) + "\n")
     elif args.operation == "create":
-        sys.stderr.write(f"Created the key {reply['keyId']}. Copy it now: it is not shown again.\n")
-        sys.stdout.write(reply["token"] + "\n")
+        write_error(f"Created the key {reply['keyId']}. Copy it now: it is not shown again.\n")
+        write_output(reply["token"] + "\n")
     elif args.operation == "revoke":
-        sys.stdout.write("The key is revoked.\n")
+        write_output("The key is revoked.\n")
     else:
-        sys.stdout.write(_format_keys(reply))
+        write_output(_format_keys(reply))
 
 
 def _build_body(args: argparse.Namespace) -> dict[str, Any]:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 from typing import Any
 
 from elanus.app.commands.route_session import open_session
 from elanus.app.commands.status_text import table
+from elanus.app.commands.terminal import write_output
 
 
 def run(args: argparse.Namespace) -> None:
@@ -19,7 +19,7 @@ def run(args: argparse.Namespace) -> None:
             reply = session.post("/elanus/leases/list", body)
         else:
             reply = session.post("/elanus/leases/end", {**body, "leaseId": args.end})
-    sys.stdout.write((json.dumps(reply, indent=2) if args.json else _format(reply["leases"])) + "\n")
+    write_output((json.dumps(reply, indent=2) if args.json else _format(reply["leases"])) + "\n")
 
 
 def _format(leases: list[dict[str, Any]]) -> str:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import sys
 from collections.abc import Awaitable, Callable, Mapping
 
 from elanus.app.admin.move_log import LogMoveReport, move_log
@@ -14,6 +13,7 @@ from elanus.app.admin.rebuild import RebuildReport, rebuild
 from elanus.app.admin.store_migration import PrintLine, TransferReport
 from elanus.app.bucket.promote import promote_bucket
 from elanus.app.commands import flags
+from elanus.app.commands.terminal import write_error, write_output
 from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import Settings
 
@@ -23,7 +23,7 @@ Move = Callable[[Settings, Mapping[str, str], PrintLine], Awaitable[TransferRepo
 
 
 def _print_progress(text: str) -> None:
-    sys.stderr.write(f"{text}\n")
+    write_error(f"{text}\n")
 
 
 def run_rebuild(args: argparse.Namespace) -> None:
@@ -36,7 +36,7 @@ def run_rebuild(args: argparse.Namespace) -> None:
     made = asyncio.run(run())
     for one in made.lost:
         _print_progress(f"lost: {one}")
-    sys.stdout.write(
+    write_output(
         f"rebuilt: {made.shards} shards, {made.records} records in the log; the new cluster id is {made.cluster_id}\n"
     )
 
@@ -49,7 +49,7 @@ def run_move_log(args: argparse.Namespace) -> None:
         return await move_log(chosen, os.environ, args.target, _print_progress)
 
     moved = asyncio.run(run())
-    sys.stdout.write(
+    write_output(
         f"moved: {moved.channels} channels, {moved.records} records, {moved.bytes} bytes; "
         f"start the cluster with --wal {args.target}\n"
     )
@@ -72,7 +72,7 @@ def _move(args: argparse.Namespace, move: Move) -> None:
         return await move(chosen, os.environ, _print_progress)
 
     report = asyncio.run(run())
-    sys.stdout.write(
+    write_output(
         f"moved: {report.files} files, {report.bytes} bytes, {report.copied} copied now; "
         f"the new cluster id is {report.cluster_id}\n"
     )

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 import os
-import sys
 from typing import Final
 
 from elanus.app.commands import flags
 from elanus.app.commands.serve_args import MILVUS_DEFAULTS
+from elanus.app.commands.terminal import write_error
 from elanus.app.config.milvus_settings import translate
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.server.data_directory import META_NAME
@@ -35,5 +35,5 @@ def load_settings(args: argparse.Namespace) -> Settings:
             'this line to the service: user: "0"'
         )
     if milvus.unused:
-        sys.stderr.write(f"Elanus does not use these settings of Milvus: {', '.join(sorted(milvus.unused))}\n")
+        write_error(f"Elanus does not use these settings of Milvus: {', '.join(sorted(milvus.unused))}\n")
     return chosen

@@ -10,6 +10,7 @@ from importlib import import_module
 import elanus
 from elanus.app.commands import flags
 from elanus.app.commands.milvus import load_settings
+from elanus.app.commands.terminal import write_output
 from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import Settings
 from elanus.app.prefork.launch import serve_with_processes
@@ -49,5 +50,5 @@ def _announce(chosen: Settings, greeting: str, running: ServerAddresses) -> None
     line = f"Elanus {elanus.__version__} serves {location} on {running.address}"
     if running.metrics_port >= 0:
         line += f", metrics on port {running.metrics_port}"
-    sys.stdout.write(f"{line}\n{console_line(chosen.server, running.address)}{greeting}")
+    write_output(f"{line}\n{console_line(chosen.server, running.address)}{greeting}")
     sys.stdout.flush()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -11,6 +10,7 @@ import elanus
 from elanus.app.commands import flags, ui_args
 from elanus.app.commands.command_table import Implementation
 from elanus.app.commands.connection_args import add_store_argument
+from elanus.app.commands.terminal import write_output
 from elanus.app.config import settings
 
 MILVUS_DEFAULTS: Final = {"storage.data": "/var/lib/milvus", "server.host": "0.0.0.0"}
@@ -75,7 +75,7 @@ def _add_stop(command: argparse.ArgumentParser) -> None:
 
 
 def _stop(args: argparse.Namespace) -> None:
-    sys.stdout.write("The helper has stopped.\n" if elanus.stop(args.directory) else "No helper is running.\n")
+    write_output("The helper has stopped.\n" if elanus.stop(args.directory) else "No helper is running.\n")
 
 
 def _add_demo(command: argparse.ArgumentParser) -> None:
@@ -97,7 +97,7 @@ def _add_settings(command: argparse.ArgumentParser) -> None:
 
 
 def _list_settings(args: argparse.Namespace) -> None:
-    print_line: PrintLine = sys.stdout.write
+    print_line: PrintLine = write_output
     if args.markdown:
         print_line(settings.markdown())
         return

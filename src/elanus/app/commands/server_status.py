@@ -14,6 +14,7 @@ import msgspec
 
 from elanus.app.commands.connection import Connection
 from elanus.app.commands.status_text import status_text
+from elanus.app.commands.terminal import begin_screen, write_output
 from elanus.app.config.settings import SettingsError
 from elanus.app.server.data_directory import META_NAME
 from elanus.app.server_location import PlaceError, parse_endpoint
@@ -24,7 +25,6 @@ from elanus.model.errors import CallerError
 from elanus.model.status import StatusReport
 
 RESPONSE_S_MAX: Final = 15.0
-_CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
 _UNAUTHENTICATED: Final = 401
 
 
@@ -79,9 +79,8 @@ def json_text(value: object, args: argparse.Namespace) -> str:
 def show(render: Callable[[], str], args: argparse.Namespace) -> None:
     """Print a report once, or with `--watch` until Ctrl-C and across outages of the server."""
     if not args.watch:
-        sys.stdout.write(render())
+        write_output(render())
         return
-    separator = "" if args.json else _CLEAR_SCREEN if sys.stdout.isatty() else "\n"
     with suppress(KeyboardInterrupt):
         while True:
             try:
@@ -92,6 +91,8 @@ def show(render: Callable[[], str], args: argparse.Namespace) -> None:
                     if args.json
                     else f"{error.message}\n"
                 )
-            sys.stdout.write(separator + text)
+            if not args.json:
+                begin_screen()
+            write_output(text)
             sys.stdout.flush()
             time.sleep(args.interval)

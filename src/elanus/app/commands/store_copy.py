@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from elanus.app.commands.connection import Connection
 from elanus.app.commands.index_wait import flush_and_index
+from elanus.app.commands.terminal import write_error, write_output
 from elanus.app.server.data_directory import is_of_milvus_lite
 from elanus.base.errors import ElanusError
 from elanus.exchange import catalog_copy
@@ -120,7 +121,7 @@ class StoreCopy:
                         catalog_copy.copy_properties(target, database)
             with self._step("roles"):
                 self._copy_access(target)
-        sys.stdout.writelines(f"{line}\n" for line in self._describe_counts())
+        write_output("".join(f"{line}\n" for line in self._describe_counts()))
         sys.stdout.flush()
         if self._failures:
             lines = "".join(f"\n  {failure}" for failure in self._failures)
@@ -150,8 +151,8 @@ class StoreCopy:
         copy = CollectionCopy(source, target, collection.name, new_name, getattr(self._args, "shards", 0))
         with self._progress_bar(f"Copying {title}", collection.row_count) as progress:
             counts = self._counts[title] = copy.run(progress)
-        sys.stderr.write(f"{counts.target:,} rows are in {title}.\n")
-        sys.stderr.writelines(f"In {title}, {note}.\n" for note in copy.notes)
+        write_error(f"{counts.target:,} rows are in {title}.\n")
+        write_error("".join(f"In {title}, {note}.\n" for note in copy.notes))
         if self._is_lite and target.list_indexes(new_name):  # Its load states do not outlast its process.
             target.load_collection(new_name)
         for alias in self._aliases(collection):
@@ -175,7 +176,7 @@ class StoreCopy:
                         catalog_copy.copy_grant(target, access, role, grant)
         for user, roles in access.users.items():
             if user not in target.list_users():
-                sys.stderr.write(f"Create the user {user}, and run the command again to grant its roles.\n")
+                write_error(f"Create the user {user}, and run the command again to grant its roles.\n")
                 continue
             for role in roles:
                 with self._step(f"role {role} of user {user}"):

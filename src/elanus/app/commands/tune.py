@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import math
-import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -17,6 +16,7 @@ import numpy as np
 from elanus.app.commands.connection import connected
 from elanus.app.commands.route_session import suggesting_names
 from elanus.app.commands.status_text import size
+from elanus.app.commands.terminal import write_error, write_output
 from elanus.app.commands.tune_plot import plot
 from elanus.app.config.memory import MemorySettings
 from elanus.base.errors import ElanusError
@@ -56,14 +56,14 @@ def run_tune(args: argparse.Namespace) -> None:
     if args.json:
         chosen = best and {"index_type": best[0].index_type, "params": best[0].params, **msgspec.to_builtins(best[1])}
         report = {"rows": sample.row_count, "sampled": len(sample.vectors), "trials": trials, "recommended": chosen}
-        sys.stdout.write(msgspec.json.format(msgspec.json.encode(report)).decode() + "\n")
+        write_output(msgspec.json.format(msgspec.json.encode(report)).decode() + "\n")
     else:
         advice = (
             ()
             if best is None
             else ("", *_disk_note(sample, goal, best[0]), *_recommendation(args.collection, sample, *best))
         )
-        sys.stdout.write("\n".join((*_table(sample, goal, trials), *advice)) + "\n")
+        write_output("\n".join((*_table(sample, goal, trials), *advice)) + "\n")
     if args.plot:
         try:
             Path(args.plot).write_text(plot(_heading(sample), trials, goal, best), encoding="utf-8")
@@ -138,11 +138,11 @@ def _read_queries(path: str, field: FieldSchema) -> Floats:
 def _trials(sample: Sample, index_types: Sequence[str]) -> list[Trial]:
     tuner, trials = Tuner(sample, time.process_time, available_cores()), []
     for index_type in index_types:
-        sys.stderr.write(f"Trying {index_type} on {len(sample.vectors):,} rows\n")
+        write_error(f"Trying {index_type} on {len(sample.vectors):,} rows\n")
         try:
             trials.append(tuner.trial(index_type))
         except IndexParameterError as error:
-            sys.stderr.write(f"{index_type} does not suit the field: {error.message}\n")
+            write_error(f"{index_type} does not suit the field: {error.message}\n")
     return trials
 
 

@@ -21,6 +21,7 @@ import msgspec
 
 from elanus import __version__
 from elanus.app.commands.browser import open_in_browser
+from elanus.app.commands.terminal import write_output
 from elanus.app.embedded_link import HelperLink, link_to, store_directory
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import REQUEST_BYTES_MAX
@@ -57,8 +58,8 @@ async def _serve(gateway: ConsoleGateway, args: argparse.Namespace) -> None:
     stopped = asyncio.Event()
     unwatch = SYSTEM.watch_stop_signals(asyncio.get_running_loop(), stopped.set)
     link = f"http://{_HOST}:{port}{assets.PREFIX}#token={gateway.token}"
-    sys.stdout.write(f"The console of {store_directory(args.directory)} is at {link}\n")
-    sys.stdout.write("The link works once. Ctrl-C stops the console.\n")
+    write_output(f"The console of {store_directory(args.directory)} is at {link}\n")
+    write_output("The link works once. Ctrl-C stops the console.\n")
     sys.stdout.flush()
     if not args.no_browser:
         open_in_browser(link)

@@ -16,6 +16,7 @@ from pymilvus import MilvusClient
 from elanus.app.cli import main
 from elanus.exchange import resending, stored_rows, writing
 from elanus.exchange.client import MilvusServer, refuse
+from elanus.exchange.table_import import TableImport
 from tests.exchange.test_commands import fails, run
 from tests.support.model_servers import OPENAI, Fault, ModelServer, serving
 from tests.support.servers import LocalServer
@@ -184,6 +185,31 @@ def test_delete_others_is_refused_where_rows_may_be_missing(goods: Goods, monkey
     goods.client.create_partition("goods", "old")
     assert "partition old" in goods.refuse(edited, "--delete-others")
     assert goods.stored("id", "price") == ["1,5", "2,6"]
+
+
+@pytest.mark.parametrize("edited", [["2,7"], ["1,7", "2,7"]], ids=["another key", "one more row"])
+def test_a_file_that_is_edited_during_its_import_deletes_no_row(
+    goods: Goods, monkeypatch: pytest.MonkeyPatch, edited: list[str]
+) -> None:
+    goods.load(["id,price", "1,5", "2,6"])
+    write = TableImport.write
+
+    def edit_first(job: TableImport, *arguments: Any) -> Any:
+        Path("goods.csv").write_text("\n".join(["id,price", *edited]))
+        return write(job, *arguments)
+
+    monkeypatch.setattr(TableImport, "write", edit_first)
+    assert "no row was deleted" in goods.refuse(["id,price", "1,7"], "--delete-others")
+    assert goods.stored("id") == ["1", "2"]
+
+
+@pytest.mark.parametrize("flags", [(), ("--principal", "ann")])
+def test_delete_others_is_refused_if_row_policies_may_hide_rows(goods: Goods, flags: tuple[str, ...]) -> None:
+    goods.load(["id,price", "1,5", "2,6"])
+    goods.client.alter_collection_properties("goods", {"rls.enabled": "true"})
+    assert "may hide some rows; pass --skip-rls" in goods.refuse(["id,price", "1,7"], "--delete-others", *flags)
+    rows = goods.client.query("goods", "id > 0", ["price"], skip_rls=True, consistency_level="Strong")
+    assert sorted(row["price"] for row in rows) == [5, 6]
 
 
 def test_printed_commands_undo_a_delete_and_a_drop(goods: Goods) -> None:

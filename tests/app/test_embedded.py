@@ -33,7 +33,8 @@ from elanus.app.server.data_directory import lock_directory
 from elanus.app.server.embedded_jobs import SILENT_CPU_S_MAX, STALL_S, ProgressWatch
 from elanus.base.errors import ElanusError, InUseError, StorageError
 from elanus.base.process.directory_lock import DirectoryLock
-from elanus.exchange import bulk_import, file_readers, table_import
+from elanus.exchange.readers import file_readers
+from elanus.exchange.tables import bulk_import, table_import
 from tests.support.directories import find_files
 from tests.support.servers import LocalServer
 from tests.support.waiting import WAIT_S_MAX, wait_until

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from elanus.exchange.bulk_import import unify_batch_types
+from elanus.exchange.tables.bulk_import import unify_batch_types
 
 
 def test_batches_share_one_type_where_values_allow() -> None:

@@ -10,7 +10,7 @@ import pytest
 from pymilvus import MilvusClient
 
 from elanus.app.cli import main
-from elanus.exchange.analyzer_choice import ANALYZERS
+from elanus.exchange.schema.analyzer_choice import ANALYZERS
 from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow

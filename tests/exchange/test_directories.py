@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.errors import UnreadableError
 from tests.exchange.test_vectors import MATRIX, assert_vectors, outcome_of
 
 

@@ -13,7 +13,7 @@ import pytest
 from pymilvus import DataType, MilvusClient, MilvusException
 
 import elanus
-from elanus.exchange.bulk_import import bulk_import_batches
+from elanus.exchange.tables.bulk_import import bulk_import_batches
 from tests.exchange.test_commands import run
 from tests.support.servers import LocalServer
 

@@ -17,23 +17,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from elanus.exchange.bulk_import import shared_directory
-from elanus.exchange.coercion import fit
-from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.errors import UnreadableError
 from elanus.exchange.exporting import export
-from elanus.exchange.file_readers import TextFileOptions, open_source
-from elanus.exchange.proposal import (
-    FieldProposal,
-    Proposal,
-    ProposalError,
-    TextColumns,
-    format_proposal,
-    propose,
-    read_proposal,
-    survey,
-)
-from elanus.exchange.table_detection import RowFault
-from elanus.exchange.value_parsing import DateOrder, ParseConventions, convert, trim
+from elanus.exchange.readers.file_readers import TextFileOptions, open_source
+from elanus.exchange.readers.table_detection import RowFault
+from elanus.exchange.schema.inference import TextColumns, propose
+from elanus.exchange.schema.proposal import FieldProposal, Proposal, ProposalError
+from elanus.exchange.schema.proposal_toml import format_proposal, read_proposal
+from elanus.exchange.schema.survey import survey
+from elanus.exchange.tables.bulk_import import shared_directory
+from elanus.exchange.tables.coercion import fit
+from elanus.exchange.values.value_parsing import DateOrder, ParseConventions, convert, trim
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
 

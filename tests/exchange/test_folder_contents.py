@@ -9,9 +9,9 @@ import pytest
 
 from elanus.app.commands import documents, table_args
 from elanus.app.commands.import_kind import ImportJob, choose_kind
-from elanus.exchange.analyzer_choice import is_english
 from elanus.exchange.documents import listing
 from elanus.exchange.documents.listing import Skip, list_documents
+from elanus.exchange.schema.analyzer_choice import is_english
 
 
 @pytest.fixture(autouse=True)

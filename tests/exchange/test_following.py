@@ -14,9 +14,10 @@ import pytest
 from pymilvus import MilvusClient
 
 from elanus.app.cli import main
-from elanus.exchange import resending, stored_rows, writing
+from elanus.exchange import writing
 from elanus.exchange.client import MilvusServer, refuse
-from elanus.exchange.table_import import TableImport
+from elanus.exchange.tables import resending, stored_rows
+from elanus.exchange.tables.table_import import TableImport
 from tests.exchange.test_commands import fails, run
 from tests.support.model_servers import OPENAI, Fault, ModelServer, serving
 from tests.support.servers import LocalServer

@@ -14,15 +14,15 @@ from elanus.app.cli import main, parser
 from elanus.app.library_reporter import spell_argument
 from elanus.console import worker
 from elanus.console.import_job import ImportJob
-from elanus.exchange import resending
-from elanus.exchange.analyzer_choice import analyzer_parameters, are_hashes, is_foreign, should_fold_accents
 from elanus.exchange.client import MilvusServer, refuse
 from elanus.exchange.documents import parser_process
 from elanus.exchange.documents.extraction import read_document
 from elanus.exchange.documents.listing import scan_documents
-from elanus.exchange.new_collection import text_search_parameters
 from elanus.exchange.notes import Advice, Note, Option, word
-from elanus.exchange.proposal import read_proposal
+from elanus.exchange.schema.analyzer_choice import analyzer_parameters, are_hashes, is_foreign, should_fold_accents
+from elanus.exchange.schema.proposal_toml import read_proposal
+from elanus.exchange.tables import resending
+from elanus.exchange.tables.new_collection import text_search_parameters
 from elanus.text.analyzer import make_analyzer
 from elanus.wire.console.protocol import WorkerReply, WorkerRequest
 from tests.exchange.test_commands import fails, run

@@ -18,11 +18,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.app.cli import main
-from elanus.exchange.coercion import fit
-from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.errors import UnreadableError
 from elanus.exchange.exporting import export
-from elanus.exchange.file_readers import TextFileOptions, open_source
-from elanus.exchange.proposal import TextColumns, adapt_proposal, propose, read_proposal, survey
+from elanus.exchange.readers.file_readers import TextFileOptions, open_source
+from elanus.exchange.schema.adaptation import adapt_proposal
+from elanus.exchange.schema.inference import TextColumns, propose
+from elanus.exchange.schema.proposal_toml import read_proposal
+from elanus.exchange.schema.survey import survey
+from elanus.exchange.tables.coercion import fit
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from tests.exchange.test_files import PLAIN, save, taken

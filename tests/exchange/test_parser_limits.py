@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from elanus.base.limits import MIB
-from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents import parser_process
 from elanus.exchange.documents.extraction import read_document
 from elanus.exchange.documents.parser_process import DocumentParser
+from elanus.exchange.errors import UnreadableError
 
 pytestmark = pytest.mark.extended
 

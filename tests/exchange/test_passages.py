@@ -14,12 +14,12 @@ import pytest
 from tools.tiny_models import POSITIONS, write_lookup
 from tools.tiny_pdf import write_pdf
 
-from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents import extraction, sections
 from elanus.exchange.documents.extraction import read_document
 from elanus.exchange.documents.passages import Passage, split_section
 from elanus.exchange.documents.token_budget import TokenBudget, load_budget
-from elanus.exchange.proposal import MODEL
+from elanus.exchange.errors import UnreadableError
+from elanus.exchange.schema.proposal import MODEL
 from elanus.functions.encoders.model_files import fetch_model
 from elanus.functions.encoders.tokenizer import load_tokenizer
 

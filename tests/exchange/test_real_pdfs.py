@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents.extraction import read_document
+from elanus.exchange.errors import UnreadableError
 
 pytestmark = [pytest.mark.extended, pytest.mark.soak]
 

@@ -15,11 +15,13 @@ import pytest
 from pymilvus import DataType, FieldSchema, Function, FunctionType, MilvusClient
 
 import elanus
-from elanus.exchange import importing, supplied_fields
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.copying import CollectionCopy
-from elanus.exchange.file_readers import TextFileOptions, open_source
-from elanus.exchange.proposal import TextColumns, adapt_proposal, propose, survey
+from elanus.exchange.readers.file_readers import TextFileOptions, open_source
+from elanus.exchange.schema.adaptation import adapt_proposal
+from elanus.exchange.schema.inference import TextColumns, propose
+from elanus.exchange.schema.survey import survey
+from elanus.exchange.tables import row_checks, supplied_fields
 from tests.exchange.test_commands import run
 from tests.support.model_servers import DIMENSION, TEI, ModelServer, direction
 from tests.support.servers import LocalServer
@@ -234,11 +236,11 @@ def test_functions_of_the_earlier_import_still_keep_keys_and_embeddings(
     create_empty(sites, "earlier")
     sources = [open_source(export(sites, tmp_path / "earlier.parquet", capsys), TextFileOptions("", ""))]
     found, schema = survey(sources, lambda _: None), MilvusServer(sites.target).describe("earlier")[0]
-    supplied = importing.find_supplied(sites.target, schema, found, sources)
+    supplied = row_checks.find_supplied(sites.target, schema, found, sources)
     guess = propose("earlier", found, sources, [], TextColumns())
     proposal = adapt_proposal(schema, guess, keeps_names=True, supplied=supplied)
-    with importing.accepting_supplied(sites.target, proposal, print) as accepted:
+    with row_checks.accepting_supplied(sites.target, proposal, print) as accepted:
         for _ in range(2):
-            batches = importing.fitted_batches(sources, accepted, print)
-            importing.fill(sites.target, accepted, batches, lambda _: None, replace=True)
+            batches = row_checks.fitted_batches(sources, accepted, print)
+            row_checks.fill(sites.target, accepted, batches, lambda _: None, replace=True)
     assert rows_of(sites.target, "earlier") == exported and not sites.model.calls

@@ -11,9 +11,10 @@ from pymilvus import DataType, MilvusClient, MilvusException
 
 import elanus
 from elanus.exchange.copying import CopyError, copy_collection
-from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.file_readers import TableSource, TextFileOptions, open_source
-from elanus.exchange.proposal import TextColumns, propose, survey
+from elanus.exchange.errors import UnreadableError
+from elanus.exchange.readers.file_readers import TableSource, TextFileOptions, open_source
+from elanus.exchange.schema.inference import TextColumns, propose
+from elanus.exchange.schema.survey import survey
 
 pytestmark = pytest.mark.slow
 

@@ -16,18 +16,12 @@ from tools.tiny_models import write_lookup
 from elanus.exchange.catalog_copy import plan_database
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.copying import CopyError, copy_collection
-from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.file_readers import TextFileOptions, open_source
-from elanus.exchange.proposal import (
-    FieldProposal,
-    Proposal,
-    TextColumns,
-    fit_extra_words,
-    format_proposal,
-    propose,
-    read_proposal,
-    survey,
-)
+from elanus.exchange.errors import UnreadableError
+from elanus.exchange.readers.file_readers import TextFileOptions, open_source
+from elanus.exchange.schema.inference import TextColumns, propose
+from elanus.exchange.schema.proposal import FieldProposal, Proposal, fit_extra_words
+from elanus.exchange.schema.proposal_toml import format_proposal, read_proposal
+from elanus.exchange.schema.survey import survey
 from tests.exchange.test_commands import fails, run
 from tests.support.servers import LocalServer
 

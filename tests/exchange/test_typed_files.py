@@ -20,8 +20,8 @@ import pytest
 from pymilvus import MilvusClient
 
 from elanus.app.cli import main
-from elanus.exchange.array_files import open_arrays
-from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.errors import UnreadableError
+from elanus.exchange.readers.array_files import open_arrays
 from tests.exchange.test_vectors import LISTS, MATRIX, assert_vectors, outcome_of, write
 from tests.support.servers import LocalServer
 

@@ -15,12 +15,15 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from elanus.exchange.analyzer_choice import ANALYZERS, choose_analyzer
-from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.file_readers import TextFileOptions, open_sources
-from elanus.exchange.importing import fitted_batches
-from elanus.exchange.proposal import Proposal, TextColumns, has_proved, notes_on, propose, survey
-from elanus.exchange.table_detection import RowFault
+from elanus.exchange.errors import UnreadableError
+from elanus.exchange.readers.file_readers import TextFileOptions, open_sources
+from elanus.exchange.readers.table_detection import RowFault
+from elanus.exchange.schema.analyzer_choice import ANALYZERS, choose_analyzer
+from elanus.exchange.schema.inference import TextColumns, propose
+from elanus.exchange.schema.proposal import Proposal
+from elanus.exchange.schema.proposal_notes import notes_on
+from elanus.exchange.schema.survey import has_proved, survey
+from elanus.exchange.tables.row_checks import fitted_batches
 from tests.exchange.test_files import save
 
 MATRIX = np.random.default_rng(0).normal(size=(6, 16)).astype(np.float32)

@@ -17,8 +17,8 @@ from rich.console import Console
 
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.exchange import proposal
-from elanus.exchange.file_readers import TextFileOptions, open_source
+from elanus.exchange.readers.file_readers import TextFileOptions, open_source
+from elanus.exchange.schema import inference, survey
 from elanus.index import registry
 from elanus.index.compiled.postings import PostingLists, Scratch, Terms
 from elanus.index.contract import ResolvedIndex
@@ -126,7 +126,7 @@ def test_columns_and_schemas(tmp_path: Path) -> None:
 
     (file := tmp_path / "notes.csv").write_text("id,text\n1,owl\n2,kite\n")
     sources = [open_source(str(file), TextFileOptions())]
-    assert proposal.propose("notes", proposal.survey(sources, lambda _: None), sources, (), "text").embed == "text"
+    assert inference.propose("notes", survey.survey(sources, lambda _: None), sources, (), "text").embed == "text"
 
 
 def test_best_element_of_each_row_is_kept() -> None:

@@ -6,7 +6,7 @@ import unicodedata
 
 import pytest
 
-from elanus.exchange.analyzer_choice import choose_analyzer
+from elanus.exchange.schema.analyzer_choice import choose_analyzer
 from elanus.text.analyzer import make_analyzer
 
 TEXTS = ("यह क्या है", "இன்று பள்ளி விடுமுறை", "আমি স্কুলে যাই", "ẹ̀kọ́ yorùbá", unicodedata.normalize("NFD", "le café est là"))

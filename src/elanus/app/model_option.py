@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from elanus.app.config.local_paths import model_reference
 from elanus.exchange.client import call_errors, describe_error, refuse
-from elanus.exchange.model_choice import Model, parse_model
+from elanus.exchange.schema.model_choice import Model, parse_model
 
 _UNLISTED_ORIGIN: Final = re.compile(r"models\.addresses of the server does not list (https?://[\w.:\[\]-]*[\w\]])")
 

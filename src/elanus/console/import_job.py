@@ -12,17 +12,16 @@ import msgspec
 import pyarrow as pa
 
 from elanus.console import demo, worker
-from elanus.exchange import proposal as proposals
-from elanus.exchange.analyzer_choice import ANALYZERS
-from elanus.exchange.file_readers import TableSource, TextFileOptions, open_source
-from elanus.exchange.importing import (
-    BadRowsError,
-    fitted_batches,
-)
-from elanus.exchange.new_collection import collection_body
 from elanus.exchange.notes import NoteKind, Option, as_note, word, wording_errors
-from elanus.exchange.table_plan import Table, TableChoices, TablePlan
-from elanus.exchange.target import TargetFacts
+from elanus.exchange.readers.file_readers import TableSource, TextFileOptions, open_source
+from elanus.exchange.schema.analyzer_choice import ANALYZERS
+from elanus.exchange.schema.column_names import collection_name
+from elanus.exchange.schema.proposal import convert_proposal
+from elanus.exchange.schema.survey import examples_of, suggest_analyzers, survey
+from elanus.exchange.tables.new_collection import collection_body
+from elanus.exchange.tables.row_checks import BadRowsError, fitted_batches
+from elanus.exchange.tables.table_plan import Table, TableChoices, TablePlan
+from elanus.exchange.tables.target import TargetFacts
 from elanus.exchange.writing import write_requests
 from elanus.model.schema import CollectionSchema
 from elanus.nodes.protocols.codec import decode
@@ -51,28 +50,28 @@ class ImportJob:
         """Check every row. `schema` is that of an existing target. Raises ElanusError if the file is unusable."""
         body = msgspec.convert(provided, FileBody)
         sources = [self._open(body)]
-        found = proposals.survey(sources, lambda _: None)
+        found = survey(sources, lambda _: None)
         if not found.row_count:
             raise BadRowsError(f"there are no rows in {body.file_name}")
         existing = None if schema is None else decode(schema, CollectionSchema)
         is_declared = body.proposal is not None and existing is None
-        declared = proposals.convert_proposal(body.proposal or {}) if is_declared else None
+        declared = convert_proposal(body.proposal or {}) if is_declared else None
         table, choices = Table(sources, found), TableChoices(declared=declared, spelling=(body.decimal, body.dates))
-        proposed = table.propose(proposals.collection_name([body.file_name]), choices)
+        proposed = table.propose(collection_name([body.file_name]), choices)
         plan = TablePlan(table, proposed, choices, TargetFacts(existing, accepts_extra_inputs))
         proposal, checked = plan.proposal, plan.check(lambda _: None)
         self._batches = lambda: fitted_batches(sources, proposal, lambda _: None)
         notes = [*plan.notes, *plan.describe_repeats(is_upsert=plan.replaces_rows)]
         review = FileReview(
             proposal=msgspec.to_builtins(proposal),
-            examples={name: list(values) for name, values in proposals.examples_of(proposal, found).items()},
+            examples={name: list(values) for name, values in examples_of(proposal, found).items()},
             # The page shows the analyzer in a control, not in a note.
             notes=[word(note, _spell_control) for note in notes if as_note(note).kind is not NoteKind.ANALYZER],
             row_count=checked.row_count,
             fault_count=checked.fault_count,
             faults=list(checked.faults),
             analyzers=list(ANALYZERS),
-            suggested_analyzers=proposals.suggest_analyzers(proposal, found),
+            suggested_analyzers=suggest_analyzers(proposal, found),
         )
         return ImportPlan(review, collection_body(proposal) if schema is None else None, bool(proposal.key_name))
 

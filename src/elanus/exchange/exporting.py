@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 
 from elanus.base.errors import ElanusError
 from elanus.exchange.export_origin import encode_origin, start_digests
-from elanus.exchange.value_parsing import FORMULA_START
+from elanus.exchange.values.value_parsing import FORMULA_START
 from elanus.expr.operators.time_zones import to_texts
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType

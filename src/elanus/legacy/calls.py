@@ -15,7 +15,7 @@ from elanus.base import compat
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime, Tasks
-from elanus.exchange import proposal
+from elanus.exchange.schema import inference
 from elanus.meta import etcd_client
 from elanus.meta.store import Compare, Operation, TransactionResult
 from elanus.model import elements
@@ -150,8 +150,8 @@ def element_counts(field: FieldSchema, column: Column) -> np.ndarray:
 def propose(
     collection: str, found: Any, sources: Any, asked: Sequence[str], embed: str, *, has_later_types: bool = True
 ) -> Any:
-    texts = proposal.TextColumns(embed)
-    return proposal.propose(collection, found, sources, asked, texts, has_later_types=has_later_types)
+    texts = inference.TextColumns(embed)
+    return inference.propose(collection, found, sources, asked, texts, has_later_types=has_later_types)
 
 
 # --- segments and nodes -----------------------------------------------------------------------------------------------

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from elanus.exchange.typed_columns import normalize_column
-from elanus.exchange.value_parsing import exact_doubles
+from elanus.exchange.readers.typed_columns import normalize_column
+from elanus.exchange.values.value_parsing import exact_doubles
 
 
 def plain_column(array: pa.Array) -> pa.Array:

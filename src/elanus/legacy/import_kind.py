@@ -8,7 +8,7 @@ from pathlib import Path
 
 from elanus.app.commands.import_kind import ImportJob, choose_kind
 from elanus.app.commands.terminal import escape_controls, print_note
-from elanus.exchange.file_readers import is_table_directory
+from elanus.exchange.readers.file_readers import is_table_directory
 
 
 def holds_documents(location: str, store: Path | None) -> bool:

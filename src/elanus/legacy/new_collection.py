@@ -1,4 +1,4 @@
-"""How `elanus import` created and filled a collection until release 0.7.0. See `exchange.new_collection`."""
+"""How `elanus import` created and filled a collection until release 0.7.0. See `exchange.tables.new_collection`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any
 import pyarrow as pa
 
 from elanus.app.commands.terminal import TerminalReporter
-from elanus.exchange.bulk_import import bulk_import_batches
 from elanus.exchange.client import MilvusServer
-from elanus.exchange.new_collection import Guesses, create_proposed
-from elanus.exchange.proposal import Proposal
-from elanus.exchange.supplied_fields import Support, probe_options
+from elanus.exchange.schema.proposal import Proposal
+from elanus.exchange.tables.bulk_import import bulk_import_batches
+from elanus.exchange.tables.new_collection import Guesses, create_proposed
+from elanus.exchange.tables.supplied_fields import Support, probe_options
 from elanus.exchange.writing import write_table
 from elanus.wire.proto.own_options import KEEP_KEYS
 

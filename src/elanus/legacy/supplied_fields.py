@@ -1,4 +1,4 @@
-"""How release 0.4.0's import kept keys and embeddings: by turning properties on. See `exchange.supplied_fields`."""
+"""How release 0.4.0's import kept keys and embeddings: by turning properties on."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ import msgspec
 
 from elanus.exchange.client import MilvusServer, call_errors, describe_error
 from elanus.exchange.copying import accepts_automatic_keys
-from elanus.exchange.file_readers import TableSource
-from elanus.exchange.proposal import Proposal, SurveyResult, describe_generated
+from elanus.exchange.readers.file_readers import TableSource
+from elanus.exchange.schema.proposal import Proposal
+from elanus.exchange.schema.proposal_notes import describe_generated
+from elanus.exchange.schema.survey import SurveyResult
 from elanus.exchange.stored_state import restore_properties
-from elanus.exchange.supplied_fields import find_key_column, find_matching_embeddings, has_automatic_keys
+from elanus.exchange.tables.supplied_fields import find_key_column, find_matching_embeddings, has_automatic_keys
 from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, SUPPLIED_OUTPUTS_PROPERTY, is_enabled
 from elanus.model.schema import CollectionSchema
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from elanus.base.counts import count_of
 from elanus.exchange.client import call_errors
-from elanus.exchange.stored_rows import StoredRows
-from elanus.exchange.table_import import Outcome, RowCounts, WriteOptions
-from elanus.exchange.table_plan import TablePlan
-from elanus.exchange.target import ImportTarget
+from elanus.exchange.tables.stored_rows import StoredRows
+from elanus.exchange.tables.table_import import Outcome, RowCounts, WriteOptions
+from elanus.exchange.tables.table_plan import TablePlan
+from elanus.exchange.tables.target import ImportTarget
 
 
 def describe_counts(counts: RowCounts, options: WriteOptions) -> str:

@@ -17,9 +17,9 @@ from elanus.base.platform import SYSTEM
 from elanus.exchange.documents.census import count_documents, count_tables
 from elanus.exchange.documents.extraction import EXTENSIONS
 from elanus.exchange.documents.listing import Listing, scan_documents
-from elanus.exchange.file_readers import is_table_directory
-from elanus.exchange.proposal import collection_name
-from elanus.exchange.target import ImportTarget
+from elanus.exchange.readers.file_readers import is_table_directory
+from elanus.exchange.schema.column_names import collection_name
+from elanus.exchange.tables.target import ImportTarget
 from elanus.model.passages import has_passages
 from elanus.model.schema import CollectionSchema
 

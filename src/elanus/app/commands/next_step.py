@@ -7,7 +7,7 @@ import shlex
 
 from elanus.app.commands.connection_args import format_source
 from elanus.client.text_plan import list_text_sources
-from elanus.exchange.proposal import PLACEHOLDER
+from elanus.exchange.schema.proposal import PLACEHOLDER
 from elanus.model.schema import CollectionSchema
 
 

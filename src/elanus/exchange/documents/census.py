@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from elanus.exchange.documents.listing import Listing, is_generated
-from elanus.exchange.file_readers import find_table_files
-from elanus.exchange.lancedb_chroma import stored_table
+from elanus.exchange.readers.file_readers import find_table_files
+from elanus.exchange.readers.lancedb_chroma import stored_table
 from elanus.rows.table_listing import PARQUET
 
 _BOILERPLATE: Final = re.compile(

@@ -19,9 +19,9 @@ from elanus.base.process.blocking_rpc import BlockingRpcSubprocess
 from elanus.base.process.memory_usage import anonymous_bytes
 from elanus.base.process.parent_death import end_with_parent
 from elanus.base.process.subprocess_rpc import CompanionError, serve_requests
-from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents.extraction import check_file, read_document
 from elanus.exchange.documents.sections import Document, normalize
+from elanus.exchange.errors import UnreadableError
 
 MEMORY_BYTES_MAX: Final = 1024 * MIB
 PARSE_S_BASE: Final = 30.0

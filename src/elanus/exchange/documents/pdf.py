@@ -15,7 +15,6 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents.sections import (
     NON_LETTERS,
     TITLE_CHARACTERS_MAX,
@@ -27,6 +26,7 @@ from elanus.exchange.documents.sections import (
     normalize,
     split_at_headings,
 )
+from elanus.exchange.errors import UnreadableError
 
 _PAGE_LETTERS_MIN: Final = 20
 """With fewer, a page may have only its number or a scanner's stamp."""

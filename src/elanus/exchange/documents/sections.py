@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from elanus.base.limits import MIB
-from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.errors import UnreadableError
 
 DOCUMENT_BYTES_MAX: Final = 16 * MIB
 """Size limit of a text file, and of the text in any other file."""

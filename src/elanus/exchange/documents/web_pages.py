@@ -11,9 +11,9 @@ from html.parser import HTMLParser
 from operator import itemgetter
 from typing import ClassVar, Final, NamedTuple
 
-from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.documents.markup import markdown_sections
 from elanus.exchange.documents.sections import NON_LETTERS, Line, Section, normalize
+from elanus.exchange.errors import UnreadableError
 
 _NAVIGATION: Final = (
     *("nav", "[role=navigation]", "[role=search]", "a.headerlink", "svg"),

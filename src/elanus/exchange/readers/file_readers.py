@@ -1,0 +1,305 @@
+"""Reads files as chunks of columns, from text formats, whose types must be inferred, and from typed formats.
+
+`typed_columns` lists the types that the columns of typed formats have.
+"""
+
+from __future__ import annotations
+
+import gzip
+import json
+import mmap
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import cache, partial
+from itertools import chain
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import pyarrow as pa
+
+from elanus.base.errors import ElanusError
+from elanus.base.platform import SYSTEM
+from elanus.exchange.errors import UnreadableError
+from elanus.exchange.export_origin import ExportOrigin, read_origin
+from elanus.exchange.notes import Advice, Note, Option
+from elanus.exchange.readers.array_files import ARRAY_EXTENSIONS, open_arrays
+from elanus.exchange.readers.columnar_files import read_arrow, read_parquet
+from elanus.exchange.readers.delimited import blocks_of, find_dialect, find_encoding, open_bytes
+from elanus.exchange.readers.dimension_columns import join_dimensions
+from elanus.exchange.readers.directories import Shard, find_shards, has_shards, partition_types, survey_shards
+from elanus.exchange.readers.json_tables import batch_of, rows_of_document
+from elanus.exchange.readers.lancedb_chroma import stored_table
+from elanus.exchange.readers.table_detection import Block, Layout, TableChunk, find_layout, split_chunks
+from elanus.exchange.readers.typed_columns import normalize_batch
+from elanus.exchange.readers.workbooks import read_sheet
+from elanus.model.types import DataType
+from elanus.rows.csv_escapes import BACKSLASH_ADVICE
+from elanus.rows.from_json import WrittenValueError
+from elanus.rows.hive_partitions import fit_to_fields, parse_directories
+from elanus.rows.json_reader import json_objects_of
+from elanus.rows.table_listing import PARQUET_HEAD_BYTES, TableFiles, is_parquet
+
+_BATCH_ROWS: Final = 4096
+_HEAD_BYTES: Final = 4096
+_OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
+_SHEETS: Final = (".xlsx", ".xlsm", ".xls", ".ods")
+_PARQUET: Final = (".parquet", ".pq")
+_ARROW: Final = (".arrow", ".feather", ".ipc")
+_OBJECTS: Final = (".json", ".geojson", ".jsonl", ".ndjson")
+_SHARDS: Final = (*_PARQUET, *_ARROW, *_OBJECTS, ".csv", ".tsv", *ARRAY_EXTENSIONS, *_SHEETS)
+_UNSUPPORTED: Final = re.compile(
+    r"\.(pkl|pickle|pt|pth|safetensors|faiss|index|bin|fbin|u8bin|mat|orc|avro|sqlite3?|db|zip|tar|tgz|7z|bz2|xz|zst|pdf|docx"
+    r"|png|jpe?g|gif|webp|bmp|tiff?|heic|mp[34]|wav|mov)$"
+)
+"""Binary formats that would otherwise be taken for text in an unknown encoding."""
+
+
+class TextFileOptions(NamedTuple):
+    """The user's options for text files and workbooks. Empty values are detected."""
+
+    encoding: str = ""
+    separator: str = ""
+    sheet: str = ""
+
+
+class TableSource(NamedTuple):
+    """One input file.
+
+    Each call of `read` starts from the beginning. `is_text` means that all values are untyped text. `notes` lists what
+    was skipped, and is complete after a full read. `is_json` means that the format distinguishes documents from
+    strings, so no string is parsed as JSON. `metric` is the vectors' metric, if the file names one. `array_rows` is the
+    number of rows of a file of arrays.
+    """
+
+    path: str
+    is_text: bool
+    has_commas: bool
+    read: Callable[[], Iterator[TableChunk]]
+    notes: list[str]
+    is_json: bool = False
+    metric: str = ""
+    array_rows: int = 0
+    origin: ExportOrigin | None = None
+    """Set for a Parquet file of `elanus export`."""
+    is_literal: bool = False
+    """The table is in memory. Its names are never changed, and its strings never parsed."""
+
+
+@contextmanager
+def _reading(path: str) -> Iterator[None]:
+    """Report whatever a parser raises on a damaged file as UnreadableError."""
+    try:
+        yield
+    except (ElanusError, KeyboardInterrupt, GeneratorExit, MemoryError):
+        raise
+    except BaseException as error:  # A panic in a Rust library is no Exception.
+        if isinstance(error, OSError) and error.filename:
+            raise
+        raise UnreadableError(f"{path} cannot be read: {error or type(error).__name__}") from error
+
+
+def open_sources(
+    paths: Sequence[str], choices: TextFileOptions, find_fields: Callable[[], Mapping[str, DataType]] = dict
+) -> list[list[TableSource]]:
+    """Open each path, which may be a directory of shards. Rows that get numbers are numbered across all files.
+
+    `find_fields` returns the target's fields that directories may fill. It is called only if one names a column.
+    """
+    find_fields = cache(find_fields)
+    listings = [_list_shards(path, find_fields) for path in paths]
+    types = partition_types([shard for shards, _ in listings for shard in shards])
+    groups: list[list[TableSource]] = []
+    first_id = 0
+    for shards, notes in listings:
+        sources = []
+        for shard in shards:
+            sources.append(_with_partition(open_source(shard.path, choices, first_id), shard.partition, types))
+            first_id += sources[-1].array_rows
+        sources[0].notes.extend(notes)
+        groups.append(sources)
+    return groups
+
+
+def is_table_directory(path: str, excluded: Path | None = None) -> bool:
+    """Return whether `open_sources` finds a table's files in a directory, apart from those below `excluded`."""
+    if stored_table(path) is not None:
+        return True
+    return has_shards(path, _SHARDS, excluded)
+
+
+def find_table_files(path: str, excluded: Path | None, is_skipped: Callable[[Path], bool]) -> TableFiles:
+    """Return the files of tables in a directory, without those below `excluded` and in skipped directories."""
+    return survey_shards(path, _SHARDS, excluded, is_skipped)
+
+
+def _list_shards(path: str, find_fields: Callable[[], Mapping[str, DataType]]) -> tuple[list[Shard], list[str]]:
+    if not os.path.isdir(path) or stored_table(path) is not None:
+        return [Shard(path, {})], []
+    with _reading(path):
+        shards, notes = find_shards(path, _SHARDS)
+    outer = parse_directories(SYSTEM.absolute_path(path).split("/"))
+    if not outer and not any(shard.partition for shard in shards):
+        return shards, notes
+    fields = find_fields()
+    return [Shard(shard.path, fit_to_fields(outer, shard.partition, fields)) for shard in shards], notes
+
+
+def _with_partition(
+    source: TableSource, partition: Mapping[str, str | None], types: Mapping[str, pa.DataType]
+) -> TableSource:
+    """Add a constant column for each value in the file's path. `types` apply unless the file is untyped text."""
+    values = {name: pa.scalar(value, pa.large_string()) for name, value in partition.items()}
+    if not source.is_text:
+        values = {name: value.cast(types[name]) for name, value in values.items()}
+
+    def read() -> Iterator[TableChunk]:
+        for chunk in source.read():
+            for name in sorted(values.keys() & chunk.columns.keys()):
+                _note(source.notes, f"{name} is read from the file, not from its directory's name")
+            added = {name: pa.repeat(value, len(chunk.lines)) for name, value in values.items()}
+            yield chunk._replace(columns={**added, **chunk.columns})
+
+    return source._replace(read=read) if partition else source
+
+
+def open_source(path: str, choices: TextFileOptions, first_id: int = 0) -> TableSource:
+    """Open a file as Parquet if it starts so, and else in the format that its extension names.
+
+    The rows of a lone matrix are numbered from `first_id`. Raises UnreadableError or OSError, also while it is read.
+    """
+    with _reading(path):
+        source = _open(path, choices, first_id)
+
+    def read() -> Iterator[TableChunk]:
+        with _reading(path):
+            yield from join_dimensions(source.read(), partial(_note, source.notes))
+
+    return source._replace(read=read)
+
+
+def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
+    notes: list[str] = []
+    name = path.lower().removesuffix(".gz")
+    if choices.sheet and os.path.exists(path) and not name.endswith(_SHEETS):
+        raise UnreadableError(Note(f"{path} has no sheets: ", Option("sheet"), f" is for {', '.join(_SHEETS)} files"))
+    if (batches := stored_table(path)) is not None:
+        return _typed_source(path, batches, notes)
+    if not os.path.exists(path):
+        raise UnreadableError(f"{path}: there is no such file")
+    if path.lower().endswith(_PARQUET) or _starts_as_parquet(path):
+        return _typed_source(path, partial(read_parquet, path), notes)._replace(origin=read_origin(path))
+    if unsupported := _UNSUPPORTED.search(name):
+        raise UnreadableError(f"{path}: {unsupported[0]} files are not supported; save it as {', '.join(_SHARDS)}")
+    if name.endswith((*ARRAY_EXTENSIONS, *_PARQUET, *_ARROW, *_SHEETS)) and name != path.lower():
+        raise UnreadableError(f"{path}: only text files may be gzipped; decompress it first")
+    if name.endswith(ARRAY_EXTENSIONS) or os.path.isdir(path):
+        table = open_arrays(path, first_id)
+        source = _typed_source(path, table.batches, table.notes)
+        return source._replace(metric=table.metric, array_rows=table.row_count)
+    if name.endswith(_ARROW):
+        return _typed_source(path, partial(read_arrow, path), notes)
+    if name.endswith(_OBJECTS):
+        are_lines = name.endswith((".jsonl", ".ndjson"))
+        source = _typed_source(path, partial(_objects, path, are_lines, choices.encoding, notes), notes)
+        return source._replace(is_json=True)
+    if name.endswith(_SHEETS):
+        sheet = read_sheet(path, notes, choices.sheet)
+        return _text_source(path, lambda: iter((sheet,)), notes, has_commas=True)
+    dialect = find_dialect(path, choices.encoding, choices.separator)
+    if not dialect.encoding.startswith("utf-"):
+        notes.append(
+            Note(f"read as {dialect.encoding}", Advice("; if that is wrong, specify its ", Option("encoding")))
+        )
+    if dialect.has_backslashes and not dialect.has_quotes:
+        notes.append(f"its quotes are kept as text, since some follow a backslash; {BACKSLASH_ADVICE}")
+    return _text_source(
+        path,
+        lambda: blocks_of(path, dialect),
+        notes,
+        has_commas=dialect.separator == ",",
+        is_verbatim=dialect.is_verbatim,
+    )
+
+
+def _starts_as_parquet(path: str) -> bool:
+    if not os.path.isfile(path):
+        return False
+    with open(path, "rb") as file:
+        return is_parquet(file.read(PARQUET_HEAD_BYTES))
+
+
+def _text_source(
+    path: str, blocks: Callable[[], Iterator[Block]], notes: list[str], *, has_commas: bool, is_verbatim: bool = False
+) -> TableSource:
+    first = next(blocks(), None)
+    if first and is_verbatim:
+        layout: Layout | None = Layout(tuple(first.rows[0]), 2, (), is_verbatim=True)
+    else:
+        layout = find_layout(first) if first else None
+    if layout is None or not layout.names:
+        raise UnreadableError(f"{path}: no table was found in the file")
+    notes += layout.notes
+    return TableSource(
+        path, True, has_commas, lambda: split_chunks(path, blocks(), layout, partial(_note, notes)), notes
+    )
+
+
+# --- typed formats --------------------------------------------------------------------------------------------------
+def _typed_source(path: str, batches: Callable[[], Iterator[pa.RecordBatch]], notes: list[str]) -> TableSource:
+    """Return a source of record batches. Its line numbers are 1-based row numbers."""
+
+    def read() -> Iterator[TableChunk]:
+        first_line = 1
+        for batch in batches():
+            yield normalize_batch(batch, first_line, partial(_note, notes))
+            first_line += batch.num_rows
+
+    return TableSource(path, False, False, read, notes)
+
+
+def _objects(path: str, are_lines: bool, encoding: str, notes: list[str]) -> Iterator[pa.RecordBatch]:
+    data = _contents(path, encoding or find_encoding(path))
+    is_list = bytes(data[:_HEAD_BYTES]).lstrip().startswith(b"[")
+    try:
+        found = json_objects_of(data, are_lines=are_lines and not is_list, decode=partial(_object, notes))
+        first, second = next(found, []), next(found, None)
+        if len(first) == 1 and second is None and not are_lines and not is_list:
+            first = rows_of_document(path, first[0], partial(_note, notes))
+        for rows in chain([first, second or []], found):
+            for start in range(0, len(rows), _BATCH_ROWS):
+                yield batch_of(rows[start : start + _BATCH_ROWS])
+    except WrittenValueError as error:
+        raise UnreadableError(f"{path}: {error.message} (the first row is 0)") from None
+
+
+def _contents(path: str, encoding: str) -> memoryview:
+    """Return the file's content in UTF-8. A plain UTF-8 file is memory-mapped, so it may exceed memory."""
+    with open_bytes(path) as file:
+        if encoding == "utf-8" and not isinstance(file, gzip.GzipFile) and os.path.getsize(path):
+            return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+        data = file.read()
+    return memoryview(data if encoding == "utf-8" else data.decode(encoding).encode())
+
+
+def _object(notes: list[str], text: memoryview) -> dict[str, Any]:
+    """Decode one object, accepting Python's NaN (as null) and JavaScript's halves of surrogate pairs (as U+FFFD)."""
+    try:
+        return _OBJECT.decode(text)
+    except msgspec.DecodeError:
+        found = json.loads(bytes(text), parse_constant=lambda name: _note(notes, f"{name} is read as null"))
+        if not isinstance(found, dict):
+            raise
+    repaired, count = _SURROGATE.subn("\ufffd", json.dumps(found, ensure_ascii=False))
+    if not count:
+        return found
+    _note(notes, "a string has half of a surrogate pair, such as a cut emoji, which is read as U+FFFD")
+    return dict(json.loads(repaired))
+
+
+def _note(notes: list[str], text: str) -> None:
+    if text not in notes:
+        notes.append(text)

@@ -1,0 +1,216 @@
+"""Finds the table in a grid of cells, which may have titles above it, totals below it and empty rows anywhere.
+
+Everything that is skipped is reported in `notes`. A row that does not match the header is an error with its line
+number; its cells are never shifted to fit.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from elanus.exchange.notes import warning
+from elanus.exchange.values.value_parsing import ABSENT, ParseConventions, convert, trim
+from elanus.model.types import DataType
+
+SAMPLE_ROWS: Final = 200
+"""Number of rows from which the layout is detected."""
+UNNAMED: Final = "column_"
+"""Prefix of the generated name of an unnamed column, followed by its number."""
+EMPTY_STRING: Final = "\ud800"
+"""Marks a quoted empty cell in a verbatim file. No decoded text contains this character."""
+_TOTALS: Final = re.compile(r"(grand |sub)?totals?|sums?|summe|gesamt|insgesamt|total général|totale|average", re.I)
+_NUMBERED_COLUMNS_MIN: Final = 8
+_YEAR: Final = re.compile(r"(1[89]|20)\d\d")
+
+
+class Block(NamedTuple):
+    """Consecutive rows of cells, and the line on which each starts."""
+
+    lines: npt.NDArray[np.int64]
+    rows: Sequence[Sequence[str]]
+
+
+class RowFault(NamedTuple):
+    """A row that cannot be imported. `column` is empty if the whole row is wrong; `cells` are its original values.
+
+    A table in memory has no `file`, and its `line` is the row's position, from 0.
+    """
+
+    file: str
+    line: int
+    column: str
+    problem: str
+    cells: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        where = f", column {self.column}" if self.column else ""
+        row = f"{self.file}, line {self.line}" if self.file else f"row {self.line}"
+        return f"{row}{where}: {self.problem}"
+
+
+class TableChunk(NamedTuple):
+    """A chunk of a file: columns by name, each row's line number, and the malformed rows."""
+
+    columns: Mapping[str, pa.Array]
+    lines: npt.NDArray[np.int64]
+    faults: tuple[RowFault, ...] = ()
+    is_verbatim: bool = False
+    """The cells are as `elanus export` wrote them: not trimmed, and an empty string is not null."""
+    unsupported: Mapping[str, str] = {}
+    """The columns that no field type can hold, each with the reason. They are not in `columns`."""
+    is_literal: bool = False
+    """The values are from memory, in the types of `memory_tables`, and are never parsed."""
+
+
+class Layout(NamedTuple):
+    """A table's column names, the line on which its data starts, and notes on what was skipped."""
+
+    names: tuple[str, ...]
+    first_line: int
+    notes: tuple[str, ...]
+    is_verbatim: bool = False
+
+
+def find_layout(block: Block) -> Layout:
+    """Detect the header among the first rows of a file."""
+    table = [
+        (line, [cell.strip() for cell in cells])
+        for line, cells in zip(block.lines[:SAMPLE_ROWS].tolist(), block.rows, strict=False)
+    ]
+    table = [(line, cells) for line, cells in table if any(cells) and not is_comment(cells)]
+    if not table:
+        return Layout((), 0, ())
+    counts = [sum(map(bool, cells)) for _, cells in table]
+    position = next(position for position, count in enumerate(counts) if count >= max(counts) - (max(counts) > 2))
+    line, cells = table[position]
+    width = max(number for number, cell in enumerate(cells, 1) if cell)
+    notes: list[str] = [warning(f"skipped above the table: {_shown(above)}") for _, above in table[:position]]
+    if not _is_header(cells[:width]):
+        widest = max(number for _, row in table for number, cell in enumerate(row, 1) if cell)
+        notes.append("there is no header: the columns are numbered")
+        return Layout(tuple(f"{UNNAMED}{number + 1}" for number in range(widest)), line, tuple(notes))
+    following = table[position + 1 :]
+    first_line = following[0][0] if following else line + 1
+    if len(following) > 2 and _is_of_units(following[0][1], [row for _, row in following[1:]]):
+        notes.append(warning(f"skipped below the header: {_shown(following[0][1])}"))
+        first_line = following[1][0]
+    return Layout(_unique(cells[:width]), first_line, tuple(notes))
+
+
+def is_comment(cells: Sequence[str]) -> bool:
+    """Return whether a row is a comment or a Markdown code fence."""
+    return cells[0].startswith("```") or (cells[0].startswith("#") and not any(cells[1:]))
+
+
+def _shown(cells: Iterable[str | None]) -> str:
+    return " | ".join(filter(None, cells))[:80]
+
+
+def _is_header(cells: Sequence[str]) -> bool:
+    """Return whether a row looks like a header: no cell parses as a value, except years and pandas's 0, 1, 2, …."""
+    numbers = [cell for cell in cells if cell.isdecimal()]
+    if len(numbers) >= _NUMBERED_COLUMNS_MIN and numbers == [str(number) for number in range(len(numbers))]:
+        return not any(_is_value(cell) for cell in cells if cell and not cell.isdecimal())
+    values = [cell for cell in cells if cell and not _YEAR.fullmatch(cell)]
+    return bool(values) and not any(map(_is_value, values))
+
+
+def _is_value(cell: str) -> bool:
+    text = trim(pa.array([cell], pa.large_string()))
+    kinds = [DataType.DOUBLE, DataType.TIMESTAMPTZ, DataType.BOOL, DataType.JSON]
+    if "." in cell:  # Without a fraction, a list of numbers may be a name, such as "2023 2024".
+        kinds.append(DataType.FLOAT_VECTOR)
+    return any(convert(kind, text, ParseConventions()).values.null_count == 0 for kind in kinds)
+
+
+def _is_of_units(cells: Sequence[str], others: Sequence[Sequence[str]]) -> bool:
+    """Return whether this is a row of units: it has only words, in columns where the other rows have values."""
+    positions = [position for position, cell in enumerate(cells) if cell]
+    if any(map(_is_value, (cells[position] for position in positions))):
+        return False
+    below = [
+        [row[position] for row in others if position < len(row) and row[position].lower() not in ABSENT]
+        for position in positions
+    ]
+    return all(column and all(map(_is_value, column[:10])) for column in below)
+
+
+def _unique(cells: Sequence[str]) -> tuple[str, ...]:
+    names: dict[str, None] = {}
+    for position, cell in enumerate(cells, 1):
+        name, count = cell or f"{UNNAMED}{position}", 1
+        while name in names:
+            count += 1
+            name = f"{cell or UNNAMED}_{count}"
+        names[name] = None
+    return tuple(names)
+
+
+def split_chunks(
+    file: str, blocks: Iterable[Block], layout: Layout, note: Callable[[str], None]
+) -> Iterator[TableChunk]:
+    """Yield the rows below the header as chunks. A final row of totals is skipped and reported to `note`."""
+    held: TableChunk | None = None
+    for block in blocks:
+        begin = int(np.searchsorted(block.lines, layout.first_line))
+        chunk = _chunk(file, Block(block.lines[begin:], block.rows[begin:]), layout)
+        if len(chunk.lines) or chunk.faults:
+            if held is not None:
+                yield held
+            held = chunk
+    if held is not None:
+        yield held if layout.is_verbatim else _without_totals(held, note)
+
+
+def _chunk(file: str, block: Block, layout: Layout) -> TableChunk:
+    lines, rows, names = block.lines, block.rows, layout.names
+    faults: tuple[RowFault, ...] = ()
+    if not set(map(len, rows)) <= {len(names)}:
+        lines, rows, faults = _of_width(file, block, len(names))
+    columns = zip(*rows, strict=True) if rows else ((),) * len(names)
+    texts = [_verbatim(one) if layout.is_verbatim else trim(pa.array(one, pa.large_string())) for one in columns]
+    is_empty = np.logical_and.reduce([np.asarray(text.is_null()) for text in texts])
+    if is_empty.any():
+        texts = [text.filter(pa.array(~is_empty)) for text in texts]
+        lines = lines[~is_empty]
+    return TableChunk(dict(zip(names, texts, strict=True)), lines, faults, layout.is_verbatim)
+
+
+def _verbatim(cells: Sequence[str]) -> pa.Array:
+    return pa.array(["" if cell == EMPTY_STRING else cell or None for cell in cells], pa.large_string())
+
+
+def _of_width(
+    file: str, block: Block, width: int
+) -> tuple[npt.NDArray[np.int64], list[Sequence[str]], tuple[RowFault, ...]]:
+    """Split rows into those of the header's width and errors. Trailing empty cells and comments are dropped."""
+    lines: list[int] = []
+    rows: list[Sequence[str]] = []
+    faults = []
+    for line, cells in zip(block.lines.tolist(), block.rows, strict=True):
+        if len(cells) > width and not any(cells[width:]):
+            cells = cells[:width]
+        if len(cells) == width:
+            lines.append(line)
+            rows.append(cells)
+        elif any(cell.strip() for cell in cells) and not is_comment(cells):
+            problem = f"the row has {len(cells)} values, and the header {width}"
+            faults.append(RowFault(file, line, "", problem, tuple(cells)))
+    return np.array(lines, np.int64), rows, tuple(faults)
+
+
+def _without_totals(chunk: TableChunk, note: Callable[[str], None]) -> TableChunk:
+    if not len(chunk.lines):
+        return chunk
+    last = [column[-1].as_py() for column in chunk.columns.values()]
+    first = next(cell for cell in last if cell)
+    if not _TOTALS.fullmatch(first.rstrip(": ")) or all(last):
+        return chunk
+    note(warning(f"skipped below the table: {_shown(last)}"))
+    return TableChunk({name: column[:-1] for name, column in chunk.columns.items()}, chunk.lines[:-1], chunk.faults)

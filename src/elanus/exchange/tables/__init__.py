@@ -1,0 +1,1 @@
+"""Checks a table's rows, compares them with the stored ones, writes and deletes."""

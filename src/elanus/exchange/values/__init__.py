@@ -1,0 +1,1 @@
+"""Parses strings, and infers the types of columns."""

@@ -7,6 +7,7 @@ number; its cells are never shifted to fit.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -100,7 +101,14 @@ def find_layout(block: Block) -> Layout:
     if len(following) > 2 and _is_of_units(following[0][1], [row for _, row in following[1:]]):
         notes.append(warning(f"skipped below the header: {_shown(following[0][1])}"))
         first_line = following[1][0]
+    if repeated := [name for name, count in Counter(filter(None, cells)).items() if count > 1]:
+        notes.append(f"the header repeats {_shown(repeated)}, so those columns are numbered in their order")
     return Layout(_unique(cells[:width]), first_line, tuple(notes))
+
+
+def is_unnamed(column: str) -> bool:
+    """Return whether a column's name is just its number."""
+    return column.startswith(UNNAMED) and column.removeprefix(UNNAMED).isdecimal()
 
 
 def is_comment(cells: Sequence[str]) -> bool:

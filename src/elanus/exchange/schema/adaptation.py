@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
 from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.readers.json_tables import list_names
-from elanus.exchange.schema.proposal import PLACEHOLDER, FieldProposal, Proposal, ProposalError
+from elanus.exchange.schema.column_matching import find_positional, match_columns
+from elanus.exchange.schema.column_names import field_names, find_ambiguous
+from elanus.exchange.schema.proposal import PLACEHOLDER, FieldProposal, Proposal, ProposalError, find_free_name
 from elanus.exchange.schema.survey import SurveyResult, find_surveys
-from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 
 
@@ -49,32 +51,38 @@ def _is_required(field: FieldSchema) -> bool:
 
 
 def adapt_proposal(
-    schema: CollectionSchema, guessed: Proposal, *, keeps_names: bool = False, supplied: Collection[str] = ()
+    schema: CollectionSchema,
+    guessed: Proposal,
+    *,
+    keeps_names: bool = False,
+    supplied: Collection[str] = (),
+    columns: Sequence[str] | None = None,
 ) -> Proposal:
     """Adapt a proposal to an existing collection: its own fields, plus dynamic fields if it allows them.
 
-    With `keeps_names`, dynamic fields keep the file's column names. The `supplied` fields are taken from the file
-    although the collection generates them.
+    `columns` are the table's, in order, if the proposal was inferred from them. Without them, its names are the user's,
+    and come first. With `keeps_names`, dynamic fields keep the file's column names. The `supplied` fields are taken
+    from the file although the collection generates them.
     """
-    known = {field.name.lower(): field for field in schema.fields if not field.is_dynamic and not field.struct_name}
     structs = {struct.name for struct in schema.structs}
-    guesses = dict(guessed.fields)
-    if PLACEHOLDER in known:
+    guesses = {name: guess for name, guess in guessed.fields.items() if not guess.auto}
+    if schema.field(PLACEHOLDER):
         guesses.setdefault(PLACEHOLDER, FieldProposal("FLOAT_VECTOR", dim=2))
-    matches = _match_fields(guesses, known)
+    matches = _match_fields(schema, guesses, columns)
+    keys = {} if columns is None else _name_dynamic_keys(schema, columns)
+    taken = {field.name for field in schema.fields}
     fields = {}
     for name, guess in guesses.items():
         column, field = guess.source or name, matches[name]
         if field is None:
             if column in structs:
                 fields[column] = FieldProposal("JSON", nullable=True)
-            elif schema.dynamic is not None and not guess.auto and name != PLACEHOLDER:
-                called, source = (column, "") if keeps_names else (name, guess.source)
-                changes = {"source": source, "key": False, "nullable": True, "undeclared": True}
-                fields[called] = msgspec.structs.replace(guess, **changes)
-            continue
-        is_generated = (field.is_function_output or field.auto_id) and field.name not in supplied
-        if not guess.auto and not is_generated:
+            elif schema.dynamic is not None and not (name == PLACEHOLDER and guess.dim):
+                key = column if keeps_names else keys.get(column, name)
+                key = name if name == DYNAMIC_FIELD_NAME else find_free_name(key, {*taken, *fields})
+                changes = {"source": column if column != key else "", "key": False, "nullable": True}
+                fields[key] = msgspec.structs.replace(guess, undeclared=True, **changes)
+        elif field.name in supplied or not (field.is_function_output or field.auto_id):
             fields[field.name] = describe_field(field, column)
     return msgspec.structs.replace(
         guessed,
@@ -106,16 +114,27 @@ def describe_field(field: FieldSchema, column: str) -> FieldProposal:
     return msgspec.structs.replace(plain, **changed)
 
 
+def _name_dynamic_keys(schema: CollectionSchema, columns: Sequence[str]) -> dict[str, str]:
+    """Return each column's key. An ambiguous one keeps its own name, unless the collection's are numbered too."""
+    keys = field_names(columns)
+    if not find_positional(schema, match_columns(schema, columns), columns):
+        keys |= {column: column for column in find_ambiguous(columns)}
+    return keys
+
+
 def _match_fields(
-    guesses: Mapping[str, FieldProposal], known: Mapping[str, FieldSchema]
+    schema: CollectionSchema, guesses: Mapping[str, FieldProposal], columns: Sequence[str] | None
 ) -> dict[str, FieldSchema | None]:
-    """Match by name. The only vector column left over goes to the only vector field left over, if it fits."""
-    matches = {
-        name: known.get((guess.source or name).strip().lower()) or known.get(name.lower())
-        for name, guess in guesses.items()
-    }
-    columns = [name for name, guess in guesses.items() if guess.dim and not matches[name] and name != PLACEHOLDER]
-    fields = [one for one in known.values() if one.dimension and _is_required(one) and one not in matches.values()]
-    if len(columns) == len(fields) == 1 and guesses[columns[0]].dim == fields[0].dimension:
-        matches[columns[0]] = fields[0]
+    """Return each guess's field. The only vector column left over goes to the only vector field left over."""
+    sources = {name: guess.source or name for name, guess in guesses.items()}
+    # A name that the user has chosen, or the placeholder's, stands for itself.
+    named = match_columns(schema, [name for name in guesses if sources[name] not in (columns or ())], by_record=False)
+    others = msgspec.structs.replace(schema, fields=tuple(one for one in schema.fields if one not in named.values()))
+    by_column = match_columns(others, columns or [sources[name] for name in guesses if name not in named])
+    matches = {name: named.get(name) or by_column.get(column) for name, column in sources.items()}
+    vectors = [name for name, guess in guesses.items() if guess.dim and not matches[name] and name != PLACEHOLDER]
+    unfilled = [field for field in schema.fields if not field.struct_name and field not in matches.values()]
+    fields = [field for field in unfilled if field.dimension and _is_required(field)]
+    if len(vectors) == len(fields) == 1 and guesses[vectors[0]].dim == fields[0].dimension:
+        matches[vectors[0]] = fields[0]
     return matches

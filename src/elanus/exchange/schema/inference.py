@@ -12,7 +12,6 @@ import pyarrow.compute as pc
 from elanus.base.limits import FIELD_COUNT_MAX
 from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.readers.file_readers import TableSource
-from elanus.exchange.readers.table_detection import UNNAMED
 from elanus.exchange.schema.analyzer_choice import (
     STANDARD,
     are_hashes,
@@ -21,7 +20,8 @@ from elanus.exchange.schema.analyzer_choice import (
     measure_wordiness,
     should_fold_accents,
 )
-from elanus.exchange.schema.column_names import field_names, find_column, split_columns
+from elanus.exchange.schema.column_matching import match_columns
+from elanus.exchange.schema.column_names import field_names, find_ambiguous, find_column, split_columns
 from elanus.exchange.schema.proposal import (
     PLACEHOLDER,
     TEXT_BYTES_MAX,
@@ -35,7 +35,7 @@ from elanus.exchange.schema.proposal import (
 )
 from elanus.exchange.schema.survey import SurveyResult, find_surveys, is_exported, sample_strings
 from elanus.exchange.values.type_inference import KEY_NAME, ColumnSurvey, ColumnType, choose_spelling
-from elanus.model.schema import DYNAMIC_FIELD_NAME
+from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
 from elanus.rows.names import KEYWORDS, SYSTEM_FIELD_NAMES, name_fault
 
@@ -80,21 +80,22 @@ def propose(
     has_later_types: bool = True,
     metric: str = "",
     layout: FieldChoices = FieldChoices(),  # noqa: B008 - it is immutable
+    existing: CollectionSchema | None = None,
 ) -> Proposal:
     """Propose a collection for these rows. Without `has_later_types`, it uses no type that needs Milvus 3.
 
-    `metric` is for the dense vectors, and defaults to the one that the files name.
+    `metric` is for the dense vectors, and defaults to the one that the files name. With an `existing`
+    collection, a column gets the name of its field there.
 
     Raises UnreadableError if a number or date is ambiguous, and ProposalError if one of `texts` is not a text
     column.
     """
     is_literal = all(source.is_literal for source in sources)
-    # A column with neither name nor values is blank space next to the table.
-    columns = {name: one for name, one in found.columns.items() if one.count or not name.startswith(UNNAMED)}
+    columns = {name: found.columns[name] for name in found.table_columns}
     has_commas = all(source.has_commas for source in sources if source.is_text)
     spelling = choose_spelling(columns.values(), requested, has_commas=has_commas)
     kinds = {name: _kind(column.found(spelling), column, has_later_types) for name, column in columns.items()}
-    names = {name: name for name in kinds} if is_literal else field_names(list(kinds))
+    names = name_fields(found, sources, existing)
     if DYNAMIC_FIELD_NAME in kinds and kinds[DYNAMIC_FIELD_NAME].data_type is DataType.JSON:
         names[DYNAMIC_FIELD_NAME] = DYNAMIC_FIELD_NAME
     for column in (find_column(choice, "be a vector", names) for choice in layout.vectors):
@@ -127,11 +128,26 @@ def propose(
     elif not (proposal.words or proposal.has_vectors):
         proposal = _add_placeholder(proposal)
     proposal = _add_analyzers(proposal, found, texts.analyzer)
-    proposal = _limit_fields(proposal, found, keeps_names=not any(source.is_text for source in sources))
+    proposal = _limit_fields(proposal, found)
+    proposal = _name_dynamic_keys(proposal, found, keeps_names=not any(source.is_text for source in sources))
     if is_default and proposal.words:
         extras = tuple(name for name in _list_searchable(proposal, found) if name != proposal.words)
         proposal = msgspec.structs.replace(proposal, extra_words={proposal.words: extras} if extras else {})
     return convert_proposal(msgspec.to_builtins(proposal))
+
+
+def name_fields(
+    found: SurveyResult, sources: Sequence[TableSource], existing: CollectionSchema | None = None
+) -> dict[str, str]:
+    """Return the name of each column's field. One that the `existing` collection lacks gets a name that is free."""
+    columns = found.table_columns
+    if all(source.is_literal for source in sources):
+        return {column: column for column in columns}
+    if existing is None:
+        return field_names(columns)
+    names = {column: field.name for column, field in match_columns(existing, columns).items()}
+    names |= field_names([column for column in columns if column not in names], [one.name for one in existing.fields])
+    return {column: names[column] for column in columns}
 
 
 def _require_field_name(name: str, purpose: str) -> None:
@@ -247,11 +263,8 @@ def _add_analyzers(proposal: Proposal, found: SurveyResult, named: str) -> Propo
     return msgspec.structs.replace(proposal, analyzer=analyzer, more_words=analyzers, fold_accents=folds_accents)
 
 
-def _limit_fields(proposal: Proposal, found: SurveyResult, *, keeps_names: bool) -> Proposal:
-    """Move the last columns to the dynamic field while there are too many fields. Those with long values go last.
-
-    `keeps_names` is that of `adapt_proposal`, so that a later import uses the same keys.
-    """
+def _limit_fields(proposal: Proposal, found: SurveyResult) -> Proposal:
+    """Move the last columns to the dynamic field while there are too many fields. Those with long values go last."""
     surveys = find_surveys(proposal, found)
     inputs = {*proposal.analyzers, proposal.embed, *proposal.extra_embed}.union(*proposal.extra_words.values())
     movable = [
@@ -261,13 +274,20 @@ def _limit_fields(proposal: Proposal, found: SurveyResult, *, keeps_names: bool)
     ]
     movable.sort(key=lambda name: surveys[name].needs_field or surveys[name].longest > _DYNAMIC_VALUE_BYTES)
     moved = movable[: max(0, count_fields(proposal) - len(list_dynamic_columns(proposal)) - FIELD_COUNT_MAX)]
-    fields = {}
+    changed = {name: msgspec.structs.replace(proposal.fields[name], nullable=True, undeclared=True) for name in moved}
+    return msgspec.structs.replace(proposal, fields=proposal.fields | changed)
+
+
+def _name_dynamic_keys(proposal: Proposal, found: SurveyResult, *, keeps_names: bool) -> Proposal:
+    """Give the columns of the dynamic field the keys that `adapt_proposal` gives them in a later import."""
+    own_names = found.columns.keys() if keeps_names else find_ambiguous(found.table_columns)
+    declared = [name for name, field in proposal.fields.items() if not field.undeclared]
+    fields: dict[str, FieldProposal] = {}
     for name, field in proposal.fields.items():
-        if name in moved:
-            field = msgspec.structs.replace(field, nullable=True, undeclared=True)
-            if keeps_names and field.source and field.source not in proposal.fields:
-                name, field = field.source, msgspec.structs.replace(field, source="")
-        fields[name] = field
+        if field.undeclared and field.source in own_names:
+            name = find_free_name(field.source, {*declared, *fields, DYNAMIC_FIELD_NAME})
+            field = msgspec.structs.replace(field, source="" if name == field.source else field.source)
+        fields[find_free_name(name, fields)] = field
     return msgspec.structs.replace(proposal, fields=fields)
 
 

@@ -28,7 +28,7 @@ def notes_on(
 ) -> list[str]:
     """Return what the user should know before importing. `is_there` means that the collection exists, with `schema`."""
     surveys = find_surveys(proposal, found)
-    left_out = [name for name, column in found.columns.items() if column not in surveys.values()]
+    left_out = [name for name in found.table_columns if found.columns[name] not in surveys.values()]
     paths: dict[str, list[str]] = {}
     for source in sources:
         for note in source.notes:

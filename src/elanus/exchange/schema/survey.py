@@ -11,7 +11,7 @@ import pyarrow as pa
 from elanus.base.limits import JSON_BYTES_MAX
 from elanus.exchange.notes import warning
 from elanus.exchange.readers.file_readers import TableSource
-from elanus.exchange.readers.table_detection import RowFault
+from elanus.exchange.readers.table_detection import UNNAMED, RowFault
 from elanus.exchange.schema.analyzer_choice import (
     choose_analyzer,
 )
@@ -33,6 +33,11 @@ class SurveyResult(NamedTuple):
     fault_count: int
     unsupported: Mapping[str, str] = {}
     """The columns that are left out, because no field type holds some of their values, each with the reason."""
+
+    @property
+    def table_columns(self) -> list[str]:
+        """The columns in their order. One with neither name nor values is blank space next to the table."""
+        return [name for name, column in self.columns.items() if column.count or not name.startswith(UNNAMED)]
 
 
 def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> SurveyResult:

@@ -14,6 +14,7 @@ from elanus.exchange.notes import warning
 from elanus.exchange.reporter import Reporter
 from elanus.exchange.schema import model_choice
 from elanus.exchange.schema.analyzer_choice import STANDARD, UNICODE, analyzer_parameters
+from elanus.exchange.schema.column_matching import record_column
 from elanus.exchange.schema.model_choice import describe_destination
 from elanus.exchange.schema.proposal import MODEL_DIMENSION, FieldProposal, Proposal, ProposalError
 from elanus.exchange.tables.resending import ResendingServer
@@ -99,7 +100,7 @@ def _field_body(name: str, field: FieldProposal, text_search: dict[str, Any]) ->
         auto_id=field.auto,
         nullable=field.nullable,
         element_nullable=field.element_nullable,
-        description=field.description,
+        description=field.description or (field.source and record_column(field.source)),
     )
 
 

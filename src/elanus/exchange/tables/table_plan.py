@@ -14,6 +14,7 @@ from elanus.exchange.reporter import Progress
 from elanus.exchange.schema import model_choice
 from elanus.exchange.schema.adaptation import adapt_proposal, require_columns
 from elanus.exchange.schema.analyzer_choice import is_foreign
+from elanus.exchange.schema.column_matching import describe_matches
 from elanus.exchange.schema.inference import FieldChoices, TextColumns, propose
 from elanus.exchange.schema.model_choice import Model, describe_destination, describe_multilingual
 from elanus.exchange.schema.proposal import Proposal, ProposalError, fit_extra_words
@@ -58,8 +59,11 @@ class Table:
     named_files: Collection[str] = ()
     """The paths that the user has named. Unlike a directory's shards, each of them is expected to have rows."""
 
-    def propose(self, collection: str, choices: TableChoices) -> Proposal:
-        """Return the proposal for a new collection. Raises ProposalError or UnreadableError."""
+    def propose(self, collection: str, choices: TableChoices, existing: CollectionSchema | None = None) -> Proposal:
+        """Return the proposal for a new collection, with the names that its columns have in an `existing` one.
+
+        Raises ProposalError or UnreadableError.
+        """
         proposal = choices.declared or propose(
             collection,
             self.found,
@@ -69,6 +73,7 @@ class Table:
             has_later_types=choices.has_later_types,
             metric=choices.metric,
             layout=choices.layout,
+            existing=existing,
         )
         if not choices.model:
             may_choose = proposal.embed and choices.declared is None
@@ -83,8 +88,11 @@ class Table:
         self, proposal: Proposal, choices: TableChoices, schema: CollectionSchema, supplied: Collection[str] = ()
     ) -> Proposal:
         """Adapt a proposal to the existing collection, taking the `supplied` fields from the table."""
-        is_of_programs = choices.declared is None and not any(source.is_text for source in self.sources)
-        return adapt_proposal(schema, proposal, keeps_names=is_of_programs, supplied=supplied)
+        if choices.declared is not None:
+            return adapt_proposal(schema, proposal, supplied=supplied)
+        is_of_programs = not any(source.is_text for source in self.sources)
+        columns = self.found.table_columns
+        return adapt_proposal(schema, proposal, keeps_names=is_of_programs, supplied=supplied, columns=columns)
 
     def read_keys(self, proposal: Proposal, choices: TableChoices, schema: CollectionSchema) -> Iterator[pa.Array]:
         """Yield the values of the existing collection's key, if the table has it, even if the keys are automatic."""
@@ -146,7 +154,10 @@ class TablePlan:
             if main in adapted.fields and defaults.isdisjoint((*extras, main)):  # A row without a text is invalid.
                 present = tuple(name for name in extras if name in adapted.fields)
                 adapted = msgspec.structs.replace(adapted, embed=main, extra_embed=present)
-        return adapted, [describe_destination(function.params) for function in functions]
+        names = {field.source or name: name for name, field in adapted.fields.items()}
+        is_declared = self._choices.declared is not None
+        notes = describe_matches(schema, names, self.table.found.table_columns, is_declared=is_declared)
+        return adapted, notes + [describe_destination(function.params) for function in functions]
 
     def is_model_guessed(self, proposal: Proposal) -> bool:
         """Return whether the import has chosen the proposal's model for its language."""

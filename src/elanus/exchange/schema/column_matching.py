@@ -1,0 +1,115 @@
+"""Finds the field of each column in an existing collection.
+
+A derived name such as `field_2` depends on the other columns and on their order. So a field whose name an import has
+changed records its column in its description, which every Milvus stores, and is matched by that first.
+"""
+
+from __future__ import annotations
+
+import unicodedata
+import zlib
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final
+
+from elanus.exchange.notes import Advice, Option, warning
+from elanus.exchange.readers.json_tables import list_names
+from elanus.exchange.readers.table_detection import is_unnamed
+from elanus.exchange.schema.column_names import field_names, find_ambiguous
+from elanus.model.schema import CollectionSchema, FieldSchema
+
+_RECORD: Final = "Imported from the column "
+"""Begins the description of a field that records its column, so it must never change."""
+RECORDED_CHARACTERS_MAX: Final = 500
+"""A longer name is recorded by its beginning and a checksum."""
+_FROM_ADVICE: Final = Advice("; `from` in ", Option("schema"), " names each field's column")
+
+
+def record_column(column: str) -> str:
+    """Return the description of a field that is filled from this column."""
+    if len(column) <= RECORDED_CHARACTERS_MAX:
+        return _RECORD + column
+    return f"{_RECORD}{column[:RECORDED_CHARACTERS_MAX]}… {zlib.crc32(column.encode()):08x}"
+
+
+def has_records(schema: CollectionSchema) -> bool:
+    """Return whether one of the collection's fields records its column."""
+    return any(field.description.startswith(_RECORD) for field in schema.fields)
+
+
+def match_columns(
+    schema: CollectionSchema, columns: Sequence[str], *, by_record: bool = True
+) -> dict[str, FieldSchema]:
+    """Return the field of each column that has one. No two get the same. `by_record` lets a record beat a name."""
+    free = {field.name: field for field in schema.fields if not (field.is_dynamic or field.struct_name)}
+    matches: dict[str, FieldSchema] = {}
+
+    def match(spell_column: Callable[[str], str | None], spell_field: Callable[[FieldSchema], str]) -> None:
+        by_spelling: dict[str | None, FieldSchema] = {spell_field(field): field for field in free.values()}
+        for column in columns:
+            if column not in matches and (field := by_spelling.pop(spell_column(column), None)):
+                matches[column] = free.pop(field.name)
+
+    derived = field_names(columns)
+    if has_records(schema):
+        for column in find_ambiguous(columns):
+            del derived[column]
+    if by_record and not _are_own_names(schema, columns):
+        match(record_column, lambda field: field.description)
+    match(lambda column: column, lambda field: field.name)
+    match(lambda column: _fold(record_column(column)), lambda field: _fold(field.description))
+    match(lambda column: column.strip().lower(), lambda field: field.name.lower())
+    match(lambda column: derived.get(column, "").lower(), lambda field: field.name.lower())
+    return matches
+
+
+def _are_own_names(schema: CollectionSchema, columns: Collection[str]) -> bool:
+    """Return whether the columns are named after the fields, as in an export, and not as in the first table."""
+    recorded = [field for field in schema.fields if field.description.startswith(_RECORD)]
+    foreign = {record_column(column) for column in columns if schema.field(column) is None}
+    return all(field.name in columns and field.description not in foreign for field in recorded)
+
+
+def _fold(text: str) -> str:
+    return " ".join(unicodedata.normalize("NFKC", text).casefold().split())
+
+
+def find_positional(schema: CollectionSchema, matches: Mapping[str, FieldSchema], columns: Sequence[str]) -> list[str]:
+    """Return the ambiguous columns that have found a field by their derived names, for lack of records."""
+    if has_records(schema):
+        return []
+    ambiguous = find_ambiguous(columns)
+    return [
+        column
+        for column in columns
+        if column in ambiguous and column in matches and matches[column].name.lower() != column.strip().lower()
+    ]
+
+
+def describe_matches(
+    schema: CollectionSchema, names: Mapping[str, str], columns: Sequence[str], *, is_declared: bool
+) -> list[str]:
+    """Return notes on the columns that may not be those of their fields. `names` has each one's field or key."""
+    matches = {column: field for column, name in names.items() if (field := schema.field(name))}
+    notes: list[str] = []
+    renamed = []
+    for column, field in matches.items():
+        if not field.description.startswith(_RECORD):
+            if _fold(column) != _fold(field.name):
+                renamed.append(column)
+        elif _fold(field.description) != _fold(record_column(column)):
+            note = f"the column {column} fills {field.name}, which was made for {field.description[len(_RECORD) :]}"
+            notes.append(note if column == field.name or is_declared else warning(note, _FROM_ADVICE))
+    if is_declared:
+        return notes
+
+    def list_pairs(chosen: Collection[str]) -> str:
+        return ", ".join(f"{column} → {name}" for column, name in names.items() if column in chosen)
+
+    if find_positional(schema, matches, columns):
+        doubt = f"{schema.name} does not record its columns, so check these pairs, which depend on their order"
+        notes.append(warning(f"{doubt}: {list_pairs(find_ambiguous(columns))}", _FROM_ADVICE))
+    elif renamed:
+        notes.append(f"these columns fill fields of other names: {list_pairs(renamed)}")
+    if unnamed := list(filter(is_unnamed, names)):
+        notes.append(f"these columns have no name, so their positions decide their fields: {list_names(unnamed)}")
+    return notes

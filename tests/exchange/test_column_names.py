@@ -1,0 +1,137 @@
+"""Each value reaches the field of its own column, however the columns are named, added, removed and ordered."""
+
+from __future__ import annotations
+
+import csv
+import random
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from pymilvus import MilvusClient
+
+import elanus
+from elanus.exchange.notes import as_note
+from elanus.exchange.readers.file_readers import TextFileOptions, open_source
+from elanus.exchange.schema.inference import FieldChoices
+from elanus.exchange.schema.proposal import FieldProposal, Proposal
+from elanus.exchange.schema.survey import survey
+from elanus.exchange.tables.new_collection import collection_body
+from elanus.exchange.tables.table_plan import Table, TableChoices, TablePlan
+from elanus.exchange.tables.target import TargetFacts
+from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
+from elanus.model.types import DataType
+from tests.exchange.test_commands import fails, run
+from tests.support.servers import LocalServer
+
+NAMES = [
+    *("название", "цена", "остаток", "价格", "名前", "Цена USD", "Скидка USD", "usd", "%", "$", "Łódź", "odz"),
+    *("Growth %", "Growth $", "Growth €", "growth_2", "Name", "name", "name_2", "field", "field_2", "and", "field_and"),
+    *("Release Year", "2024 год", "2024 квартал", "x" * 600 + "a", "x" * 600 + "b", "$meta", "words", "embedding"),
+]
+
+
+def write_table(path: Path, columns: Sequence[str], key: int = 1) -> Path:
+    """Write one row, in which each value names its column."""
+    with path.open("w", encoding="utf-8", newline="") as file:
+        csv.writer(file).writerows([["id", *columns], [key, *(f"of {column}" for column in columns)]])
+    return path
+
+
+def plan(path: Path, schema: CollectionSchema | None = None, **choices: Any) -> TablePlan:
+    sources = [open_source(str(path), TextFileOptions())]
+    table, chosen = Table(sources, survey(sources, lambda _: None)), TableChoices(**choices)
+    return TablePlan(table, table.propose("c", chosen, schema), chosen, TargetFacts(schema))
+
+
+def create(proposal: Proposal, *, records: bool = True) -> CollectionSchema:
+    fields = [
+        FieldSchema(number, one.field_name, DataType.VARCHAR, description=one.description * records, nullable=True)
+        for number, one in enumerate(collection_body(proposal).schema.fields)
+        if one.field_name in proposal.fields and one.field_name != "no_vector"
+    ]
+    dynamic = FieldSchema(99, DYNAMIC_FIELD_NAME, DataType.JSON, is_dynamic=True)
+    return CollectionSchema("c", (msgspec.structs.replace(fields[0], is_primary=True), *fields[1:], dynamic))
+
+
+def list_places(planned: TablePlan) -> dict[str, str]:
+    return {field.source or name: name for name, field in planned.proposal.fields.items() if name != "no_vector"}
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+@pytest.mark.sampled(6)
+@pytest.mark.parametrize("seed", range(60))
+def test_a_value_is_in_the_field_of_its_column_or_is_reported(tmp_path: Path, seed: int) -> None:
+    chance, path = random.Random(seed), tmp_path / "a.csv"
+    for _ in range(3):
+        first = plan(write_table(path, chance.sample(NAMES, 7)), layout=FieldChoices(has_default_words=False))
+        schema, own = create(first.proposal), list_places(first)
+        for _ in range(3):
+            kept = [column for column in own if column != "id" and chance.random() < 0.7]
+            columns = list(dict.fromkeys(kept + chance.sample(NAMES, 3)))
+            chance.shuffle(columns)
+            later = plan(write_table(path, columns), schema)
+            places = list_places(later)
+            assert places.keys() == {"id", *columns}
+            for column, name in places.items():
+                is_own = name == own[column] if column in own else name not in own.values()
+                respelled = [other for other in own if other.lower() == column.lower() and own[other] == name]
+                reports = (f"column {column} fills {name},", f" {column} → {name}")
+                assert is_own or respelled or any(report in note for note in later.notes for report in reports)
+
+
+def test_new_columns_keep_ambiguous_names_and_renamed_ones_find_their_fields(tmp_path: Path) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", ["цена", "Price ($)", "Name", "name"])).proposal)
+    later = plan(write_table(tmp_path / "a.csv", ["скидка", "Price (€)", "ЦЕНА", "New One", "name"]), schema)
+    expected = {"скидка": "скидка", "Price (€)": "price", "ЦЕНА": "field", "New One": "new_one", "name": "name_2"}
+    assert list_places(later) == {"id": "id", **expected}
+    (warning,) = (note for note in later.notes if as_note(note).is_warning)
+    assert "Price (€) fills price, which was made for Price ($)" in warning
+
+    exported = ["name_2", "name", "field", "price"]
+    assert list_places(plan(write_table(tmp_path / "a.csv", exported), schema)) == {n: n for n in ("id", *exported)}
+    fields = {"id": FieldProposal("INT64", key=True), "field": FieldProposal("VARCHAR", source="стоимость")}
+    declared = plan(write_table(tmp_path / "a.csv", ["стоимость"]), schema, declared=Proposal("c", fields))
+    assert list_places(declared)["стоимость"] == "field"
+
+
+def test_a_collection_without_records_matches_by_order_and_shows_the_pairs(tmp_path: Path) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", ["имя", "цена", "Year"])).proposal, records=False)
+    later = plan(write_table(tmp_path / "a.csv", ["имя", "скидка", "цена", "Year"]), schema)
+    (warning,) = (note for note in later.notes if as_note(note).is_warning)
+    assert "order: имя → field, скидка → field_2, цена → field_3;" in warning
+    assert list_places(later) == {"id": "id", "имя": "field", "скидка": "field_2", "цена": "field_3", "Year": "year"}
+
+
+def test_the_dynamic_keys_of_a_wide_table_do_not_depend_on_its_order(tmp_path: Path) -> None:
+    columns = [f"столбец {letter}{other}" for letter in "абв" for other in "абвгдежзиклмнопрстуфхцчшэ"]
+    first = plan(write_table(tmp_path / "a.csv", columns))
+    declared = {name: field for name, field in first.proposal.fields.items() if not field.undeclared}
+    schema = create(msgspec.structs.replace(first.proposal, fields=declared))
+    assert list_places(first)[columns[-1]] == columns[-1]
+    assert list_places(plan(write_table(tmp_path / "a.csv", columns[::-1]), schema)) == list_places(first)
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+def test_options_name_the_same_columns_after_a_shift(
+    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: Any
+) -> None:
+    def read(collection: str) -> dict[str, Any]:
+        (row,) = client.query(collection, "field == 'of код'", ["*"], consistency_level="Strong")
+        return {name: value for name, value in row.items() if name != "id"}
+
+    path, stored = tmp_path / "shift.csv", {"field": "of код", "field_2": "of имя", "field_3": "of цена"}
+    command = ("import", str(path), "--to", server.uri, "--yes", "--no-wait")
+    for columns in (["код", "имя", "цена"], ["скидка", "цена", "код", "имя"]):
+        write_table(path, columns)
+        run(capsys, *command, "--key", "код", "--words", "цена,имя")
+        elanus.import_table(client, "shift_too", path, key="код", words=["цена", "имя"])
+    run(capsys, *command, "--key", "field", "--words", "field_3,field_2")
+    assert "with the key field" in fails(capsys, *command, "--key", "скидка")
+    with pytest.raises(elanus.ElanusError, match="exists already"):
+        elanus.import_table(client, "shift_too", path, key="скидка")
+    assert read("shift") == stored and read("shift_too") == stored | {"скидка": "of скидка"}

@@ -19,6 +19,7 @@ from elanus.exchange.client import MilvusServer, refuse
 from elanus.exchange.tables import resending, stored_rows
 from elanus.exchange.tables.table_import import TableImport
 from tests.exchange.test_commands import fails, run
+from tests.exchange.test_workbooks import save, spoil_styles
 from tests.support.model_servers import OPENAI, Fault, ModelServer, serving
 from tests.support.servers import LocalServer
 
@@ -211,6 +212,50 @@ def test_delete_others_is_refused_if_row_policies_may_hide_rows(goods: Goods, fl
     assert "may hide some rows; pass --skip-rls" in goods.refuse(["id,price", "1,7"], "--delete-others", *flags)
     rows = goods.client.query("goods", "id > 0", ["price"], skip_rls=True, consistency_level="Strong")
     assert sorted(row["price"] for row in rows) == [5, 6]
+
+
+@pytest.mark.parametrize(("header", "total"), [("id,name,price", "Total,oil,"), ("name,id,price", "Total,7,")])
+def test_a_row_that_is_skipped_as_a_total_keeps_its_stored_row(goods: Goods, header: str, total: str) -> None:
+    goods.load([header, "1,1,5", total, "2,2,6"])
+    assert "replaces 1 and deletes 1" in goods.load([header, "1,1,5", total], "--delete-others")
+    assert goods.stored("id") == ["1", "Total" if header.startswith("id") else "7"]
+    assert "deletes 0" in goods.load([header, total, "1,1,5", "2,2,6"], "--delete-others")
+
+
+@pytest.mark.parametrize("separator", [",", "\t"])
+def test_stray_quotes_delete_no_row(goods: Goods, separator: str) -> None:
+    def table(joined_count: int) -> list[str]:
+        quotes = {2: '"name 2', joined_count + 2: 'name"'} if joined_count else {}
+        rows = (f"{key},{quotes.get(key, 'a name')},5" for key in range(30))
+        return [line.replace(",", separator) for line in ("id,name,price", *rows)]
+
+    goods.load(table(0))
+    refusal = goods.refuse(table(11), "--delete-others")
+    assert "delete 11 of 30 rows" in refusal and "line 4 has a quoted value with 10 lines" in refusal
+    assert "look like rows" in goods.load(table(11)) and len(goods.stored("id")) == 30
+    assert "deletes 10" in goods.load(table(10), "--delete-others")
+    assert "deletes 0" in goods.load([*table(0), *table(11)[3:15]], "--delete-others")
+
+
+def test_a_workbook_deletes_no_rows_on_a_guess(goods: Goods) -> None:
+    def words(current: range, archive: range, *flags: str) -> list[str]:
+        sheets = {"Current": current, "Archive": archive}
+        save("goods.xlsx", {name: [["id", "name"], *([key, "tea"] for key in keys)] for name, keys in sheets.items()})
+        return ["import", "goods.xlsx", "--to", goods.uri, "--yes", "--no-wait", "--delete-others", *flags]
+
+    run(goods.capsys, *words(range(30), range(100, 105)))
+    run(goods.capsys, *words(range(27), range(100, 105)))
+    for current, archive in ((range(24), range(100, 105)), (range(27), range(100, 140))):
+        assert "Name the sheet with --sheet" in fails(goods.capsys, *words(current, archive))
+    assert len(goods.stored("id")) == 27
+    run(goods.capsys, *words(range(5), range(100, 140), "--sheet", "Current"))
+
+    command = words(range(6), range(0), "--sheet", "Current")
+    spoil_styles("goods.xlsx")
+    run(goods.capsys, *command)
+    words(range(5), range(0))
+    spoil_styles("goods.xlsx")
+    assert "save it again" in fails(goods.capsys, *command) and len(goods.stored("id")) == 6
 
 
 def test_printed_commands_undo_a_delete_and_a_drop(goods: Goods) -> None:

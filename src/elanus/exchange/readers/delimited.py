@@ -7,7 +7,7 @@ import csv
 import gzip
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from io import StringIO, TextIOWrapper
 from itertools import islice
@@ -18,7 +18,7 @@ import numpy.typing as npt
 
 from elanus.base.limits import MIB
 from elanus.exchange.errors import UnreadableError
-from elanus.exchange.notes import Note, Option
+from elanus.exchange.notes import Note, NoteKind, Option
 from elanus.exchange.readers.legacy_encodings import guess_encoding
 from elanus.exchange.readers.table_detection import EMPTY_STRING, SAMPLE_ROWS, Block
 from elanus.rows.csv_escapes import BACKSLASH_ADVICE, has_backslash_escapes
@@ -26,6 +26,8 @@ from elanus.rows.csv_escapes import BACKSLASH_ADVICE, has_backslash_escapes
 VALUE_BYTES_MAX: Final = 16 * MIB
 """Size limit of a value. Without it, an unclosed quote would swallow the rest of the file."""
 BLOCK_ROWS: Final = 4096
+JOINED_LINES_MIN: Final = 10
+"""A value with so many lines of the table's own shape may be rows between two stray quotes."""
 _SAMPLE_BYTES: Final = 256 * 1024
 _BLOCK_BYTES: Final = 4 * MIB
 _UTF8_SHARE_MIN: Final = 0.2
@@ -208,6 +210,35 @@ def _lines(rows: Sequence[Sequence[str]], first: int, last: int) -> npt.NDArray[
         return np.arange(first, last + 1)
     heights = [1 + sum(len(_BREAK.findall(cell)) for cell in cells) for cells in rows]
     return first + np.concatenate(([0], np.cumsum(heights[:-1], dtype=np.int64)))
+
+
+def note_joined_lines(
+    blocks: Iterable[Block], separator: str, width: int, note: Callable[[str], None]
+) -> Iterator[Block]:
+    """Yield the blocks of a table of `width` columns. Report the first quoted value that seems to hold its rows."""
+    is_done = width < 2
+    for block in blocks:
+        # The last row's height is unknown.
+        tall = np.flatnonzero(np.diff(block.lines, append=block.lines[-1] + JOINED_LINES_MIN) >= JOINED_LINES_MIN)
+        for row in () if is_done else tall.tolist():
+            if count := _count_joined_lines(block.rows[row], separator, width):
+                doubt = f"line {block.lines[row]} has a quoted value with {count:,} lines that look like rows"
+                advice = "correct the stray quotes, or, if the value is right, save the table as JSON Lines or Parquet"
+                note(Note(f"{doubt}; {advice}", kind=NoteKind.DOUBTFUL_ROWS))
+                is_done = True
+                break
+        yield block
+
+
+def _count_joined_lines(cells: Sequence[str], separator: str, width: int) -> int:
+    """Return how many lines of one of the values have a row's separators, or 0 if there are only a few."""
+    widths = {width, max(width, len(cells))}  # Each line may end in a separator.
+    for cell in cells:
+        if cell.count(separator) >= JOINED_LINES_MIN * (width - 1):
+            count = sum(line.count(separator) + 1 in widths for line in _BREAK.split(cell))
+            if count >= JOINED_LINES_MIN:
+                return count
+    return 0
 
 
 def _last_line(path: str, dialect: Dialect) -> int:

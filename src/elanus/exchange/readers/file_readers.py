@@ -27,12 +27,12 @@ from elanus.exchange.export_origin import ExportOrigin, read_origin
 from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.readers.array_files import ARRAY_EXTENSIONS, open_arrays
 from elanus.exchange.readers.columnar_files import read_arrow, read_parquet
-from elanus.exchange.readers.delimited import blocks_of, find_dialect, find_encoding, open_bytes
+from elanus.exchange.readers.delimited import blocks_of, find_dialect, find_encoding, note_joined_lines, open_bytes
 from elanus.exchange.readers.dimension_columns import join_dimensions
 from elanus.exchange.readers.directories import Shard, find_shards, has_shards, partition_types, survey_shards
 from elanus.exchange.readers.json_tables import batch_of, rows_of_document
 from elanus.exchange.readers.lancedb_chroma import stored_table
-from elanus.exchange.readers.table_detection import Block, Layout, TableChunk, find_layout, split_chunks
+from elanus.exchange.readers.table_detection import Block, Layout, TableChunk, find_layout, fit_sheet, split_chunks
 from elanus.exchange.readers.typed_columns import normalize_batch
 from elanus.exchange.readers.workbooks import read_sheet
 from elanus.model.types import DataType
@@ -207,8 +207,12 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         source = _typed_source(path, partial(_objects, path, are_lines, choices.encoding, notes), notes)
         return source._replace(is_json=True)
     if name.endswith(_SHEETS):
-        sheet = read_sheet(path, notes, choices.sheet)
-        return _text_source(path, lambda: iter((sheet,)), notes, has_commas=True)
+        sheet, layout = fit_sheet(read_sheet(path, notes, choices.sheet))
+        return _text_source(path, lambda: iter((sheet,)), layout, notes, has_commas=True)
+    return _open_delimited(path, choices, notes)
+
+
+def _open_delimited(path: str, choices: TextFileOptions, notes: list[str]) -> TableSource:
     dialect = find_dialect(path, choices.encoding, choices.separator)
     if not dialect.encoding.startswith("utf-"):
         notes.append(
@@ -216,13 +220,18 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         )
     if dialect.has_backslashes and not dialect.has_quotes:
         notes.append(f"its quotes are kept as text, since some follow a backslash; {BACKSLASH_ADVICE}")
-    return _text_source(
-        path,
-        lambda: blocks_of(path, dialect),
-        notes,
-        has_commas=dialect.separator == ",",
-        is_verbatim=dialect.is_verbatim,
-    )
+    first = next(blocks_of(path, dialect), None)
+    if first is None:
+        layout = Layout((), 0, ())
+    elif dialect.is_verbatim:
+        layout = Layout(tuple(first.rows[0]), 2, (), is_verbatim=True)
+    else:
+        layout = find_layout(first)
+
+    def read_blocks() -> Iterator[Block]:
+        return note_joined_lines(blocks_of(path, dialect), dialect.separator, len(layout.names), partial(_note, notes))
+
+    return _text_source(path, read_blocks, layout, notes, has_commas=dialect.separator == ",")
 
 
 def _starts_as_parquet(path: str) -> bool:
@@ -233,14 +242,9 @@ def _starts_as_parquet(path: str) -> bool:
 
 
 def _text_source(
-    path: str, blocks: Callable[[], Iterator[Block]], notes: list[str], *, has_commas: bool, is_verbatim: bool = False
+    path: str, blocks: Callable[[], Iterator[Block]], layout: Layout, notes: list[str], *, has_commas: bool
 ) -> TableSource:
-    first = next(blocks(), None)
-    if first and is_verbatim:
-        layout: Layout | None = Layout(tuple(first.rows[0]), 2, (), is_verbatim=True)
-    else:
-        layout = find_layout(first) if first else None
-    if layout is None or not layout.names:
+    if not layout.names:
         raise UnreadableError(f"{path}: no table was found in the file")
     notes += layout.notes
     return TableSource(

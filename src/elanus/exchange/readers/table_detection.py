@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from elanus.base.counts import count_of
 from elanus.exchange.notes import warning
 from elanus.exchange.values.value_parsing import ABSENT, ParseConventions, convert, trim
 from elanus.model.types import DataType
@@ -27,6 +28,8 @@ EMPTY_STRING: Final = "\ud800"
 """Marks a quoted empty cell in a verbatim file. No decoded text contains this character."""
 _TOTALS: Final = re.compile(r"(grand |sub)?totals?|sums?|summe|gesamt|insgesamt|total général|totale|average", re.I)
 _NUMBERED_COLUMNS_MIN: Final = 8
+_USUAL_SHARE, _NEARLY_ALL_SHARE = 0.5, 0.9
+_TITLE_ROWS_MAX: Final = 5
 _YEAR: Final = re.compile(r"(1[89]|20)\d\d")
 
 
@@ -67,6 +70,8 @@ class TableChunk(NamedTuple):
     """The columns that no field type can hold, each with the reason. They are not in `columns`."""
     is_literal: bool = False
     """The values are from memory, in the types of `memory_tables`, and are never parsed."""
+    skipped_rows: tuple[Mapping[str, str | None], ...] = ()
+    """The cells of the file's rows that were taken for units or totals. Only its last chunk has them."""
 
 
 class Layout(NamedTuple):
@@ -76,10 +81,14 @@ class Layout(NamedTuple):
     first_line: int
     notes: tuple[str, ...]
     is_verbatim: bool = False
+    remark_count: int = 0
+    """How many of the last columns are beside a sheet's header."""
+    units: tuple[str, ...] = ()
+    """The cells of a row below the header that is skipped."""
 
 
-def find_layout(block: Block) -> Layout:
-    """Detect the header among the first rows of a file."""
+def find_layout(block: Block, *, has_remarks: bool = False) -> Layout:
+    """Detect the header among the first rows of a file. With `has_remarks`, a row may be wider than the header."""
     table = [
         (line, [cell.strip() for cell in cells])
         for line, cells in zip(block.lines[:SAMPLE_ROWS].tolist(), block.rows, strict=False)
@@ -89,21 +98,84 @@ def find_layout(block: Block) -> Layout:
         return Layout((), 0, ())
     counts = [sum(map(bool, cells)) for _, cells in table]
     position = next(position for position, count in enumerate(counts) if count >= max(counts) - (max(counts) > 2))
+    if has_remarks:
+        position = _find_narrower_header(table, position)
     line, cells = table[position]
-    width = max(number for number, cell in enumerate(cells, 1) if cell)
+    width = _find_width(cells)
     notes: list[str] = [warning(f"skipped above the table: {_shown(above)}") for _, above in table[:position]]
     if not _is_header(cells[:width]):
-        widest = max(number for _, row in table for number, cell in enumerate(row, 1) if cell)
+        widest = max(_find_width(row) for _, row in table)
         notes.append("there is no header: the columns are numbered")
         return Layout(tuple(f"{UNNAMED}{number + 1}" for number in range(widest)), line, tuple(notes))
     following = table[position + 1 :]
     first_line = following[0][0] if following else line + 1
+    units: tuple[str, ...] = ()
     if len(following) > 2 and _is_of_units(following[0][1], [row for _, row in following[1:]]):
-        notes.append(warning(f"skipped below the header: {_shown(following[0][1])}"))
+        units = tuple(following[0][1])
+        notes.append(warning(f"skipped below the header: {_shown(units)}"))
         first_line = following[1][0]
     if repeated := [name for name, count in Counter(filter(None, cells)).items() if count > 1]:
         notes.append(f"the header repeats {_shown(repeated)}, so those columns are numbered in their order")
-    return Layout(_unique(cells[:width]), first_line, tuple(notes))
+    return Layout(_unique(cells[:width]), first_line, tuple(notes), units=units)
+
+
+def _find_narrower_header(table: Sequence[tuple[int, list[str]]], fullest: int) -> int:
+    """Return the position of the header, which is above the `fullest` row if remarks have made that one so full.
+
+    Such a header names all columns that the rows usually fill, but perhaps the first. A title above a sparse table
+    may do so too, so a fullest row that looks like a header needs better evidence against it.
+    """
+    rows = [cells for _, cells in table]
+    may_be_header = _is_header(rows[fullest])
+    if not fullest or (may_be_header and _stands_out(table, fullest)):
+        return fullest
+    share = _USUAL_SHARE if may_be_header else _NEARLY_ALL_SHARE
+    is_filled = np.array([[bool(cell) for cell in cells] for cells in rows])
+    for position in range(fullest):
+        is_usual = is_filled[position + 1 :].mean(axis=0) > share
+        name_count = is_filled[position].sum()
+        may_be_title = name_count < 2 or (name_count == 2 and may_be_header and fullest - position <= _TITLE_ROWS_MAX)
+        if not may_be_title and is_filled[position, 1:][is_usual[1:]].all() and _is_header(rows[position]):
+            return position
+    return fullest
+
+
+def _stands_out(table: Sequence[tuple[int, list[str]]], position: int) -> bool:
+    """Return whether a row of words follows an empty line, or has a column of numbers or times below it."""
+    line, cells = table[position]
+    if table[position - 1][0] < line - 1:
+        return True
+    below = [row for _, row in table[position + 1 :]]
+    samples = ([row[column] for row in below if row[column]][:10] for column, cell in enumerate(cells) if cell)
+    return any(sample and all(map(_is_value, sample)) for sample in samples)
+
+
+def fit_sheet(sheet: Block) -> tuple[Block, Layout]:
+    """Return a sheet's rows and their layout, in which the columns beside the header are numbered.
+
+    A row that has nothing but remarks is skipped. All rows of a sheet have the same length.
+    """
+    layout = find_layout(sheet, has_remarks=True)
+    width = len(layout.names)
+    start = int(np.searchsorted(sheet.lines, layout.first_line))
+    remarked = [row for row in range(start, len(sheet.rows)) if any(sheet.rows[row][width:])]
+    if not width or not remarked:
+        return sheet, layout
+    alone = {row for row in remarked if not "".join(sheet.rows[row][:width]).strip()}
+    notes = list(layout.notes)
+    if alone:
+        first = f"line {sheet.lines[min(alone)]} has {_shown(sheet.rows[min(alone)])}"
+        notes.append(warning(f"skipped beside the table: {count_of(len(alone), 'row')}, of which {first}"))
+    rows = [() if row in alone else cells for row, cells in enumerate(sheet.rows)]
+    widest = max((_find_width(rows[row]) for row in remarked if row not in alone), default=width)
+    names = _unique([*layout.names, *[""] * (widest - width)])
+    if widest > width:
+        notes.append("the columns beside the header are numbered")
+    return Block(sheet.lines, rows), layout._replace(names=names, notes=tuple(notes), remark_count=widest - width)
+
+
+def _find_width(cells: Sequence[str]) -> int:
+    return max(number for number, cell in enumerate(cells, 1) if cell)
 
 
 def is_unnamed(column: str) -> bool:
@@ -173,7 +245,9 @@ def split_chunks(
                 yield held
             held = chunk
     if held is not None:
-        yield held if layout.is_verbatim else _without_totals(held, note)
+        if layout.units:
+            held = held._replace(skipped_rows=(dict(zip(layout.names, layout.units, strict=False)),))
+        yield held if layout.is_verbatim else _without_totals(held, layout, note)
 
 
 def _chunk(file: str, block: Block, layout: Layout) -> TableChunk:
@@ -213,12 +287,14 @@ def _of_width(
     return np.array(lines, np.int64), rows, tuple(faults)
 
 
-def _without_totals(chunk: TableChunk, note: Callable[[str], None]) -> TableChunk:
+def _without_totals(chunk: TableChunk, layout: Layout, note: Callable[[str], None]) -> TableChunk:
     if not len(chunk.lines):
         return chunk
     last = [column[-1].as_py() for column in chunk.columns.values()]
     first = next(cell for cell in last if cell)
-    if not _TOTALS.fullmatch(first.rstrip(": ")) or all(last):
+    if not _TOTALS.fullmatch(first.rstrip(": ")) or all(last[: len(last) - layout.remark_count]):
         return chunk
     note(warning(f"skipped below the table: {_shown(last)}"))
-    return TableChunk({name: column[:-1] for name, column in chunk.columns.items()}, chunk.lines[:-1], chunk.faults)
+    columns = {name: column[:-1] for name, column in chunk.columns.items()}
+    skipped_rows = (*chunk.skipped_rows, dict(zip(columns, last, strict=True)))
+    return chunk._replace(columns=columns, lines=chunk.lines[:-1], skipped_rows=skipped_rows)

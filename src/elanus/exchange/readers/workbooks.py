@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 import warnings
+import zipfile
 from datetime import date, datetime
 from typing import Any, Final
 
 import numpy as np
 
 from elanus.exchange.errors import UnreadableError
-from elanus.exchange.notes import Advice, Option, warning
+from elanus.exchange.notes import Advice, Note, NoteKind, Option
+from elanus.exchange.readers.sheet_extents import Extent, empty_sparse_ods, measure_xlsx
 from elanus.exchange.readers.table_detection import Block
 
 _WITH_FORMATS: Final = (".xlsx", ".xlsm")
@@ -24,28 +26,77 @@ def read_sheet(path: str, notes: list[str], sheet: str = "") -> Block:
 
     `sheet` is a name, or else a number from 1. Raises UnreadableError.
     """
-    from python_calamine import CalamineError, CalamineWorkbook
+    from python_calamine import CalamineError
 
     try:
-        book = CalamineWorkbook.from_path(path)
-        sheets = {name: book.get_sheet_by_name(name).to_python(skip_empty_area=False) for name in book.sheet_names}
+        book = _Workbook(path)
+        chosen = _find_sheet(path, book.names, sheet) if sheet else _choose_sheet(book, notes)
+        extent = book.measure(chosen)
+        if not extent.value_count:
+            filled = ", ".join(book.list_filled())
+            raise UnreadableError(f"{path}: the sheet {chosen} is empty; the sheets with values are {filled}")
+        if extent.is_sparse:
+            raise UnreadableError(
+                f"{path}: the sheet {chosen} is nearly empty, but reaches row {extent.row_count:,} and column "
+                f"{extent.column_count:,}: delete the cells that are far from its table"
+            )
+        rows = [list(map(_cell, row)) for row in book.load(chosen).to_python(skip_empty_area=False)]
     except CalamineError as error:
         raise UnreadableError(f"{path}: {error}") from None
-    sizes = {name: sum(cell != "" for row in rows for cell in row) for name, rows in sheets.items()}
-    filled = [name for name, size in sizes.items() if size]
-    if not filled:
-        raise UnreadableError(f"{path}: there is no table in it")
-    chosen = _find_sheet(path, list(sheets), sheet) if sheet else max(filled, key=sizes.__getitem__)
-    others = ", ".join(name for name in filled if name != chosen)
-    if chosen not in filled:
-        raise UnreadableError(f"{path}: the sheet {chosen} is empty; the sheets with values are {others}")
-    if others and not sheet:
-        notes.append(
-            warning(f"only the sheet {chosen} is read, not {others}", Advice("; ", Option("sheet"), " chooses another"))
-        )
-    rows = [[_cell(value) for value in row] for row in sheets[chosen]]
     notes += _apply_formats(path, chosen, rows)
     return Block(np.arange(1, len(rows) + 1), rows)
+
+
+class _Workbook:
+    """Measures sheets without expanding them to Python's values, and never loads a sparse one."""
+
+    def __init__(self, path: str) -> None:
+        from python_calamine import CalamineWorkbook
+
+        self._path = path
+        self._is_archive = zipfile.is_zipfile(path)
+        self._extents: dict[str, Extent] = {}
+        self._fullest: Any = None
+        """The loaded sheet with the most values, which is probably read next."""
+        copy = None
+        if self._is_archive and path.lower().endswith(".ods"):
+            copy, self._extents = empty_sparse_ods(path)
+        self._book = CalamineWorkbook.from_path(path) if copy is None else CalamineWorkbook.from_filelike(copy)
+        self.names: list[str] = self._book.sheet_names
+
+    def load(self, name: str) -> Any:
+        """Return a sheet that is not sparse."""
+        is_loaded = self._fullest is not None and self._fullest.name == name
+        return self._fullest if is_loaded else self._book.get_sheet_by_name(name)
+
+    def measure(self, name: str) -> Extent:
+        """Return a sheet's extent."""
+        if name not in self._extents and self._is_archive and (extent := measure_xlsx(self._path, name)).is_sparse:
+            self._extents[name] = extent
+        if name not in self._extents:
+            sheet = self.load(name)
+            last_row, last_column = sheet.end or (-1, -1)
+            value_count = sum(len(row) - row.count("") for row in sheet.iter_rows()) if sheet.end else 0
+            self._extents[name] = Extent(last_row + 1, last_column + 1, value_count)
+            if self._fullest is None or value_count > self._extents[self._fullest.name].value_count:
+                self._fullest = sheet
+        return self._extents[name]
+
+    def list_filled(self) -> list[str]:
+        """Return the sheets that have values. Raises UnreadableError if there is none."""
+        filled = [name for name in self.names if self.measure(name).value_count]
+        if not filled:
+            raise UnreadableError(f"{self._path}: there is no table in it")
+        return filled
+
+
+def _choose_sheet(book: _Workbook, notes: list[str]) -> str:
+    filled = book.list_filled()
+    chosen = max(filled, key=lambda name: book.measure(name).value_count)
+    if others := ", ".join(name for name in filled if name != chosen):
+        advice = Advice("; ", Option("sheet"), " chooses another")
+        notes.append(Note(f"only the sheet {chosen} is read, not {others}", advice, kind=NoteKind.CHOSEN_SHEET))
+    return chosen
 
 
 def _find_sheet(path: str, names: list[str], wanted: str) -> str:
@@ -58,6 +109,8 @@ def _find_sheet(path: str, names: list[str], wanted: str) -> str:
 
 
 def _cell(value: Any) -> str:
+    if isinstance(value, str):
+        return value
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, float) and value.is_integer() and abs(value) <= _EXACT_MAX:
@@ -72,8 +125,28 @@ def _apply_formats(path: str, sheet: str, rows: list[list[str]]) -> list[str]:
     unread = "number formats are not read, so a code that is shown with leading zeros arrives without them"
     if not path.lower().endswith(_WITH_FORMATS):
         return [f"{unread}; save the file as .xlsx or .csv to keep them"]
+    try:
+        padded, without_result = _read_formats(path, sheet, rows)
+    except Exception as error:  # openpyxl raises anything for a style that it does not know, and calamine has the rows.
+        cause = f"openpyxl fails on this workbook with a {type(error).__name__}"
+        advice = "save it again with a spreadsheet program, as .xlsx or .csv"
+        return [Note(f"{unread}: {cause}; {advice}", kind=NoteKind.DOUBTFUL_ROWS)]
+    for texts, column, text in padded:
+        texts[column] = text
+    return [
+        f"{next((row[column] for row in rows if row[column]), 'a column')} has formulas without a stored result, or "
+        f"errors, which are read as null (cell {first}); recalculate and save the workbook to get their values"
+        for column, first in without_result.items()
+    ]
+
+
+def _read_formats(
+    path: str, sheet: str, rows: list[list[str]]
+) -> tuple[list[tuple[list[str], int, str]], dict[int, str]]:
+    """Return the row, column and text of each padded number, and each column's first formula that has no result."""
     import openpyxl
 
+    padded = []
     without_result: dict[int, str] = {}
     with warnings.catch_warnings(action="ignore"), open(path, "rb") as file:  # It warns of features that it drops.
         cells = openpyxl.load_workbook(file, read_only=True)[sheet]
@@ -83,12 +156,10 @@ def _apply_formats(path: str, sheet: str, rows: list[list[str]]) -> list[str]:
                 if not text and cell.data_type in ("f", "e"):
                     without_result.setdefault(column, cell.coordinate)
                 elif text.isdecimal() and cell.data_type in ("n", "f"):
-                    texts[column] = _pad(text, cell.number_format or "")
-    return [
-        f"{next((row[column] for row in rows if row[column]), 'a column')} has formulas without a stored result, or "
-        f"errors, which are read as null (cell {first}); recalculate and save the workbook to get their values"
-        for column, first in without_result.items()
-    ]
+                    shown = _pad(text, cell.number_format or "")
+                    if shown != text:
+                        padded.append((texts, column, shown))
+    return padded, without_result
 
 
 def _pad(digits: str, number_format: str) -> str:

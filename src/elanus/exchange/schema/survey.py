@@ -33,6 +33,8 @@ class SurveyResult(NamedTuple):
     fault_count: int
     unsupported: Mapping[str, str] = {}
     """The columns that are left out, because no field type holds some of their values, each with the reason."""
+    skipped_rows: Sequence[Mapping[str, str | None]] = ()
+    """The cells of the rows that were skipped as units or totals."""
 
     @property
     def table_columns(self) -> list[str]:
@@ -45,6 +47,7 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
     columns: dict[str, ColumnSurvey] = {}
     faults: list[RowFault] = []
     unsupported: dict[str, str] = {}
+    skipped_rows: list[Mapping[str, str | None]] = []
     row_count = fault_count = 0
     for source in sources:
         for chunk in source.read():
@@ -58,6 +61,7 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
             for name in columns.keys() - chunk.columns.keys():
                 columns[name].has_nulls = True
             unsupported |= chunk.unsupported
+            skipped_rows += chunk.skipped_rows
             fault_count += len(chunk.faults)
             faults += chunk.faults[: FAULTS_SHOWN - len(faults)]
             row_count += len(chunk.lines)
@@ -65,7 +69,7 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
     columns = {name: column for name, column in columns.items() if name not in unsupported}
     if unsupported and not columns:
         raise ProposalError(f"no column can be imported: {'; '.join(describe_unsupported(unsupported))}")
-    return SurveyResult(columns, row_count, tuple(faults), fault_count, unsupported)
+    return SurveyResult(columns, row_count, tuple(faults), fault_count, unsupported, skipped_rows)
 
 
 def describe_unsupported(reasons: Mapping[str, str]) -> list[str]:

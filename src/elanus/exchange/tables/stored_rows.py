@@ -115,12 +115,13 @@ class OtherRows:
         self.count = 0
         self.shared_count = 0
         """The number of stored keys that the table has too."""
+        self.stored_count = 0
 
     def close(self) -> None:
         self._file.close()
 
-    def find(self, client: Any, keys: pa.Array) -> None:
-        """Read all stored keys, and keep those that are not among these. Raises the server's refusal."""
+    def find(self, client: Any, keys: pa.Array, spared: pa.Array | None = None) -> None:
+        """Read all stored keys, and keep those that are not among these or `spared`. Raises the server's refusal."""
         name = self._schema.primary.name
         stored = read(client, self._schema.name, columns=[name], **self._row_security)
         # Each comparison hashes the table's keys, so it takes at least as many stored ones.
@@ -128,9 +129,12 @@ class OtherRows:
         with pa.ipc.new_stream(self._file, stored.schema) as spool:
             for block in blocks:
                 others = block.filter(pc.invert(pc.is_in(block[name], keys.cast(block[name].type))))
+                self.stored_count += block.num_rows
+                self.shared_count += block.num_rows - others.num_rows
+                if spared is not None and len(spared):
+                    others = others.filter(pc.invert(pc.is_in(others[name], spared.cast(block[name].type))))
                 spool.write_batch(others)
                 self.count += others.num_rows
-                self.shared_count += block.num_rows - others.num_rows
 
     def probe(self, server: MilvusServer) -> None:
         """Delete no row, to learn whether the user may delete. Raises the server's refusal."""

@@ -11,8 +11,9 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.counts import count_of
 from elanus.exchange.client import call_errors, describe_error
-from elanus.exchange.notes import NoteKind, Option, as_note
+from elanus.exchange.notes import NoteKind, Option, as_note, word
 from elanus.exchange.reporter import Progress, Reporter
 from elanus.exchange.schema import proposal as proposals
 from elanus.exchange.schema.model_choice import describe_fallback
@@ -40,6 +41,8 @@ from elanus.rows.hive_partitions import fillable_fields
 
 BULK_IMPORT_ROWS_MIN: Final = 250_000
 """Row count from which a bulk import is used; below it, inserts are just as fast."""
+GUESSED_DELETION_SHARE_MAX: Final = 0.1
+"""The share of the stored rows that may be deleted for a sheet that the user has not named."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -186,13 +189,14 @@ class TableImport:
 
     def _find_others(self, schema: CollectionSchema) -> RowCounts:
         self._others = others = OtherRows(schema, self._target.row_security)
-        others.find(self._target.client, self.plan.keys.distinct)
+        others.find(self._target.client, self.plan.keys.distinct, self.plan.list_skipped_keys())
         return RowCounts(self._count_added(others.shared_count), others.shared_count, others.count)
 
     def _require_deletion(self) -> None:
         assert self._others is not None
         if self.plan.proposal.key_name and not self._upserts:
             raise refuse_deletion("rows with automatic keys cannot be replaced here; pass ", Option("new_keys"))
+        _refuse_guesses(self.plan.table, self._others)
         try:
             self._others.probe(self._target.server)
         except call_errors() as error:
@@ -338,3 +342,17 @@ def _require_whole_table(table: Table, options: WriteOptions) -> None:
             )
         if source.path in table.named_files and not any(len(chunk.lines) for chunk in source.read()):
             raise refuse_deletion(f"{source.path} has no rows")
+
+
+def _refuse_guesses(table: Table, others: OtherRows) -> None:
+    """Raise ElanusError if the table may lack these rows only because of how it was read."""
+    deletion = f"it would delete {others.count:,} of {count_of(others.stored_count, 'row')}"
+    for source in table.sources:
+        for note in map(as_note, source.notes):
+            if note.kind is NoteKind.DOUBTFUL_ROWS and others.count:
+                raise refuse_deletion(f"{deletion}, and {source.path} may be misread: ", note)
+            if note.kind is NoteKind.CHOSEN_SHEET and others.count > GUESSED_DELETION_SHARE_MAX * others.stored_count:
+                choice = word(note, lambda _: "")
+                raise refuse_deletion(
+                    f"{deletion}, and of {source.path}, {choice}. Name the sheet with ", Option("sheet")
+                )

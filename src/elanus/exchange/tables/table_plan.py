@@ -26,6 +26,7 @@ from elanus.exchange.tables.row_checks import OnFaults, RowCheck, check_rows, fi
 from elanus.exchange.tables.supplied_fields import SuppliedFields
 from elanus.exchange.tables.table_keys import TableKeys
 from elanus.exchange.tables.target import TargetFacts
+from elanus.exchange.values.value_parsing import convert
 from elanus.model.schema import CollectionSchema
 from elanus.wire.proto.own_options import KEEP_KEYS
 
@@ -177,6 +178,15 @@ class TablePlan:
         if is_inferred and has_proved(found, self.proposal, sources):
             return RowCheck(found.row_count)
         return check_rows(sources, self.proposal, progress, self.keys.add, on_faults)
+
+    def list_skipped_keys(self) -> pa.Array:
+        """Return the keys of the rows that were skipped as units or totals. That is a guess, so their stored rows stay."""
+        name = self.proposal.key_name
+        if not name:
+            return pa.nulls(0)
+        key = self.proposal.fields[name]
+        cells = pa.array([row.get(key.source or name) for row in self.table.found.skipped_rows], pa.large_string())
+        return convert(key.data_type, cells, self.proposal.spelling).values.drop_null() if len(cells) else cells
 
     def describe_repeats(self, *, is_upsert: bool) -> list[str]:
         """Return a warning if `check` has found repeated keys."""

@@ -13,6 +13,7 @@ from elanus.exchange.copying import (
     ROW_SECURITY_FAULT,
     TEMPORARY_PREFIX,
     CopyError,
+    describe_lost_dynamic_inputs,
     describe_lost_inputs,
     describe_refused_inputs,
     describe_refused_prompts,
@@ -61,7 +62,13 @@ class AccessPlan(NamedTuple):
 
 
 def plan_database(
-    source: Any, name: str, *, keeps_auto_id: bool, keeps_extra_inputs: bool = True, applies_prompts: bool = True
+    source: Any,
+    name: str,
+    *,
+    keeps_auto_id: bool,
+    keeps_extra_inputs: bool = True,
+    applies_prompts: bool = True,
+    keeps_dynamic_inputs: bool = True,
 ) -> DatabasePlan:
     """Describe the database of the client `source`. The flags say what the target accepts."""
     collections = []
@@ -75,6 +82,8 @@ def plan_database(
                 schema, _ = MilvusServer(source).describe(collection)
                 refusal = describe_refused_inputs(schema)
                 notes += [f"cannot move: it {refusal}"] if refusal else describe_lost_inputs(schema)
+            elif not keeps_dynamic_inputs:
+                notes += describe_lost_dynamic_inputs(MilvusServer(source).describe(collection)[0])
             if not applies_prompts:
                 schema, _ = MilvusServer(source).describe(collection)
                 if refusal := describe_refused_prompts(schema):

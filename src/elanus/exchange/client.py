@@ -23,13 +23,15 @@ from elanus.model.types import DataType
 from elanus.wire.convert.schemas import decode_schema
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import SERVICE, messages
-from elanus.wire.proto.own_options import ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS
+from elanus.wire.proto.own_options import ACCEPTS_DYNAMIC_INPUTS, ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS
 
 ATTEMPTS_MAX: Final = 78
 PAUSE_S: Final = 0.01
 PAUSE_S_MAX: Final = 3.0
 NO_EXTRA_INPUTS: Final = "the target is not Elanus 0.7 or later, or its upgrade can still be rolled back"
 """Why a server does not accept extra inputs."""
+NO_DYNAMIC_INPUTS: Final = "the target is not Elanus 0.9 or later, or its upgrade can still be rolled back"
+"""Why a server does not accept the dynamic field as an extra input."""
 NO_APPLIED_PROMPTS: Final = "the target is not Elanus 0.8 or later, or its upgrade can still be rolled back"
 """Why a server does not obey `apply_prompts`."""
 _RATE_LIMIT: Final = 8
@@ -129,6 +131,10 @@ class MilvusServer:
     def accepts_extra_inputs(self) -> bool:
         """Return whether a new function may have `extra_input_fields`."""
         return ACCEPTS_EXTRA_INPUTS in self._read_server_info().reserved
+
+    def accepts_dynamic_inputs(self) -> bool:
+        """Return whether a new BM25 function may read the dynamic field."""
+        return ACCEPTS_DYNAMIC_INPUTS in self._read_server_info().reserved
 
     def applies_prompts(self) -> bool:
         """Return whether a new function may have `apply_prompts`. Any other server ignores or refuses it."""

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from elanus.functions.contract import Services
-from elanus.meta.records import EXTRA_INPUTS_VERSION
+from elanus.meta.records import DYNAMIC_INPUTS_VERSION, EXTRA_INPUTS_VERSION
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.file_resources import FileResource
 from elanus.model.requests import (
@@ -21,7 +21,7 @@ from elanus.model.requests import (
 from elanus.model.schema import ANALYZER_FILES, EXTRA_INPUTS, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, ChangeSchemaRequest, DropField
 from elanus.model.types import DataType, FunctionType
-from elanus.nodes.cluster.protocol_version import JOINS_INPUTS, ClusterProtocol
+from elanus.nodes.cluster.protocol_version import DYNAMIC_INPUTS, JOINS_INPUTS, ClusterProtocol
 from elanus.nodes.data.stored_terms import find_stale_fields
 from elanus.nodes.proxy.ddl.collections import CollectionDdl
 from elanus.nodes.proxy.ddl.file_resources import FileResources
@@ -107,7 +107,13 @@ def test_a_dropped_input_loses_its_terms_while_searches_go_on(is_erased: bool, m
 
 @pytest.mark.parametrize(
     ("extra", "problem"),
-    [("nope", "not found: nope"), ("value", "value is not a"), ("text", "twice"), ("title,title", "twice")],
+    [
+        ("nope", "not found: nope"),
+        ("value", "value is not a"),
+        ("text", "twice"),
+        ("title,title", "twice"),
+        ("$meta", "lacks"),
+    ],
 )
 def test_invalid_lists_are_refused(extra: str, problem: str) -> None:
     async def scenario(world: World) -> None:
@@ -147,6 +153,31 @@ def test_proxy_and_coordinator_refuse_the_parameter_until_the_protocol_allows_it
             await create(world)
         leader.context.protocol.active = JOINS_INPUTS
         await create(world)
+
+    run(scenario)
+
+
+def dynamic_creation() -> CreateCollectionRequest:
+    request = creation("title,$meta")
+    return replace(request, schema=replace(request.schema, enable_dynamic_field=True))
+
+
+def test_the_dynamic_field_is_an_input_only_from_its_protocol_version() -> None:
+    async def scenario(world: World) -> None:
+        runtime, leader = world.process.runtime, world.process.leader
+        services, behind = Services(runtime), ClusterProtocol(active=DYNAMIC_INPUTS - 1)
+        files = FileResources(runtime, services.events)
+        ddl = CollectionDdl(world.process.coordinator, None, services, None, files, behind)
+        assert not await ddl.accepts_dynamic_inputs() and await world.proxy.accepts_dynamic_inputs()
+        with pytest.raises(RequestError, match=f"needs protocol version {DYNAMIC_INPUTS}"):
+            await ddl.create_collection(dynamic_creation())
+        leader.context.protocol.active = behind.active
+        with pytest.raises(RequestError, match=f"needs protocol version {DYNAMIC_INPUTS}"):
+            await world.proxy.create_collection(dynamic_creation())
+        leader.context.protocol.active = DYNAMIC_INPUTS
+        await world.proxy.create_collection(dynamic_creation())
+        await world.restart()
+        assert world.process.leader.catalog.collection(COLLECTION).record.format_version == DYNAMIC_INPUTS_VERSION
 
     run(scenario)
 

@@ -56,11 +56,12 @@ class StoreCopy:
         if not named and not self._is_lite:
             with self._source.client() as source:
                 names = sorted(source.list_databases())
-        keeps_auto_id = keeps_extra_inputs = applies_prompts = True
+        keeps_auto_id = keeps_extra_inputs = keeps_dynamic_inputs = applies_prompts = True
         if self._target.is_server:
             with self._target.client() as target:
                 keeps_auto_id = accepts_automatic_keys(target)
                 keeps_extra_inputs = MilvusServer(target).accepts_extra_inputs()
+                keeps_dynamic_inputs = MilvusServer(target).accepts_dynamic_inputs()
                 applies_prompts = MilvusServer(target).applies_prompts()
         plans = []
         for name in names:
@@ -72,6 +73,7 @@ class StoreCopy:
                         keeps_auto_id=keeps_auto_id,
                         keeps_extra_inputs=keeps_extra_inputs,
                         applies_prompts=applies_prompts,
+                        keeps_dynamic_inputs=keeps_dynamic_inputs,
                     )
                 )
         return plans

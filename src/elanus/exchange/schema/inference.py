@@ -16,7 +16,6 @@ from elanus.exchange.schema.analyzer_choice import (
     STANDARD,
     are_hashes,
     choose_analyzer,
-    has_words_or_codes,
     measure_wordiness,
     should_fold_accents,
 )
@@ -33,7 +32,13 @@ from elanus.exchange.schema.proposal import (
     find_free_name,
     list_dynamic_columns,
 )
-from elanus.exchange.schema.survey import SurveyResult, find_surveys, is_exported, sample_strings
+from elanus.exchange.schema.survey import (
+    SurveyResult,
+    find_dynamic_texts,
+    find_surveys,
+    is_exported,
+    sample_searchable,
+)
 from elanus.exchange.values.type_inference import KEY_NAME, ColumnSurvey, ColumnType, choose_spelling
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
@@ -68,6 +73,8 @@ class FieldChoices(NamedTuple):
     is_open: bool = False
     """Whether later tables may have other columns and nulls. There is then full-text search beside vectors, too."""
     has_default_words: bool = True
+    searches_dynamic_field: bool = False
+    """Whether the default full-text search also reads the dynamic field, which an open collection has."""
 
 
 def propose(
@@ -123,15 +130,21 @@ def propose(
     vectors = {name.rstrip("_") for name, field in fields.items() if field.data_type.is_vector}
     wants_words = layout.is_open or not (proposal.embed or vectors - {PLACEHOLDER})  # An export has the placeholder.
     is_default = not proposal.words and layout.has_default_words and wants_words
+    reads_dynamic_field = is_default and layout.searches_dynamic_field
+    dynamic_texts = find_dynamic_texts(proposal, found) if reads_dynamic_field else {}
     if is_default:
         proposal = _add_default_words(proposal, found, is_literal=is_literal, must_have=bool(texts.analyzer))
     elif not (proposal.words or proposal.has_vectors):
         proposal = _add_placeholder(proposal)
-    proposal = _add_analyzers(proposal, found, texts.analyzer)
+    if dynamic_texts and not proposal.words:
+        proposal = _add_any_words(proposal)
+    proposal = _add_analyzers(proposal, found, texts.analyzer, dynamic_texts)
     proposal = _limit_fields(proposal, found)
     proposal = _name_dynamic_keys(proposal, found, keeps_names=not any(source.is_text for source in sources))
     if is_default and proposal.words:
         extras = tuple(name for name in _list_searchable(proposal, found) if name != proposal.words)
+        if reads_dynamic_field:
+            extras += (DYNAMIC_FIELD_NAME,)
         proposal = msgspec.structs.replace(proposal, extra_words={proposal.words: extras} if extras else {})
     return convert_proposal(msgspec.to_builtins(proposal))
 
@@ -248,17 +261,29 @@ def _add_default_words(proposal: Proposal, found: SurveyResult, *, is_literal: b
     return msgspec.structs.replace(proposal if proposal.has_vectors else _add_placeholder(proposal), words=main)
 
 
-def _add_analyzers(proposal: Proposal, found: SurveyResult, named: str) -> Proposal:
-    """Give each indexed field the `named` analyzer, or else one that suits its texts."""
+def _add_any_words(proposal: Proposal) -> Proposal:
+    """Choose a main text field that has no words of its own, if there is one, since BM25 needs it for the others."""
+    strings = [name for name, field in proposal.fields.items() if field.holds_strings and field.data_type.is_string]
+    return msgspec.structs.replace(proposal, words=strings[-1] if strings else "")
+
+
+def _add_analyzers(
+    proposal: Proposal, found: SurveyResult, named: str, dynamic_texts: Mapping[str, list[str]]
+) -> Proposal:
+    """Give each indexed field the `named` analyzer, or else one that suits its texts.
+
+    One of the `dynamic_texts` decides for the main field if it has more to search for, as it would as a field.
+    """
     if named and not proposal.words:
         raise ProposalError(
             Note(Option("analyzer"), " is for full-text search: name its column with ", Option("words"))
         )
     surveys = find_surveys(proposal, found)
-    analyzers = {name: named or choose_analyzer(surveys[name].sample) for name in proposal.analyzers}
-    folds_accents = (
-        bool(analyzers) and not named and all(should_fold_accents(surveys[name].sample) for name in analyzers)
-    )
+    samples = {name: surveys[name].sample for name in proposal.analyzers}
+    if proposal.words and dynamic_texts:
+        samples[proposal.words] = max([samples[proposal.words], *dynamic_texts.values()], key=measure_wordiness)
+    analyzers = {name: named or choose_analyzer(sample) for name, sample in samples.items()}
+    folds_accents = bool(analyzers) and not named and all(map(should_fold_accents, samples.values()))
     analyzer = analyzers.pop(proposal.words, STANDARD)
     return msgspec.structs.replace(proposal, analyzer=analyzer, more_words=analyzers, fold_accents=folds_accents)
 
@@ -284,7 +309,7 @@ def _name_dynamic_keys(proposal: Proposal, found: SurveyResult, *, keeps_names: 
     declared = [name for name, field in proposal.fields.items() if not field.undeclared]
     fields: dict[str, FieldProposal] = {}
     for name, field in proposal.fields.items():
-        if field.undeclared and field.source in own_names:
+        if field.undeclared and field.source and field.source in own_names:
             name = find_free_name(field.source, {*declared, *fields, DYNAMIC_FIELD_NAME})
             field = msgspec.structs.replace(field, source="" if name == field.source else field.source)
         fields[find_free_name(name, fields)] = field
@@ -345,14 +370,9 @@ def _input_fields(
 
 def _list_searchable(proposal: Proposal, found: SurveyResult) -> list[str]:
     """Return the fields that have words or codes, and not just URLs, UUIDs or hashes."""
-    chosen = []
-    for name, column in find_surveys(proposal, found).items():
-        field = proposal.fields[name]
-        strings = sample_strings(field, column) if field.holds_strings else []
-        is_mixed = field.data_type is DataType.JSON
-        if has_words_or_codes(strings) and (is_mixed or not are_hashes(strings)):
-            chosen.append(name)
-    return chosen
+    surveys = find_surveys(proposal, found)
+    fields = {name: proposal.fields[name] for name in surveys if proposal.fields[name].holds_strings}
+    return [name for name, field in fields.items() if sample_searchable(field.data_type, surveys[name])]
 
 
 def _text_field(column: str, purpose: str, names: Mapping[str, str], fields: Mapping[str, FieldProposal]) -> str:

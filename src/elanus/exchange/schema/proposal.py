@@ -204,6 +204,8 @@ def fit_extra_words(proposal: Proposal, *, is_accepted: bool) -> tuple[Proposal,
     notes: list[str] = []
     for main, names in proposal.extra_words.items():
         others = {name for name, field in proposal.fields.items() if field.holds_strings and name != main}
+        if proposal.dynamic:
+            others.add(DYNAMIC_FIELD_NAME)
         reason = "it reads only other fields with text"
         if main not in proposal.analyzers:
             others, reason = set(), f"extra_words lists them for {main}, which is not indexed"

@@ -13,7 +13,7 @@ from elanus.exchange.schema.analyzer_choice import (
 )
 from elanus.exchange.schema.proposal import PLACEHOLDER, Proposal, count_fields, list_dynamic_columns
 from elanus.exchange.schema.survey import SurveyResult, describe_unsupported, find_surveys
-from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 
 
@@ -81,7 +81,10 @@ def notes_on(
             notes.append(Note(describe_choice(name, analyzer, column.sample), advice, kind=NoteKind.ANALYZER))
     for main, extras in proposal.extra_words.items():
         advice = Advice("; ", Option("words", main), " leaves those out")
-        notes.append(Note(f"a search of {main} also reads {list_names(list(extras))}", advice))
+        inputs = [list_names([name for name in extras if name != DYNAMIC_FIELD_NAME])]
+        if DYNAMIC_FIELD_NAME in extras:
+            inputs.append("the dynamic field")
+        notes.append(Note(f"a search of {main} also reads {' and '.join(filter(None, inputs))}", advice))
     if proposal.more_words:
         joined = ",".join(reversed(proposal.analyzers))
         advice = Advice("; for one ranking over all, pass ", Option("words", joined))

@@ -13,10 +13,13 @@ from elanus.exchange.notes import warning
 from elanus.exchange.readers.file_readers import TableSource
 from elanus.exchange.readers.table_detection import UNNAMED, RowFault
 from elanus.exchange.schema.analyzer_choice import (
+    are_hashes,
     choose_analyzer,
+    has_words_or_codes,
 )
-from elanus.exchange.schema.proposal import TEXT_BYTES_MAX, FieldProposal, Proposal, ProposalError, list_dynamic_columns
+from elanus.exchange.schema.proposal import TEXT_BYTES_MAX, Proposal, ProposalError, list_dynamic_columns
 from elanus.exchange.values.type_inference import KEY_NAME, ColumnSurvey
+from elanus.functions.joined_text import holds_strings
 from elanus.model.types import DataType
 
 _JSON_STRING: Final = re.compile(r'"((?:[^"\\]|\\.)*+)"?(\s*:)?')
@@ -81,7 +84,7 @@ def sample_embedded(proposal: Proposal, found: SurveyResult) -> list[str]:
     """Return some of the strings that are embedded."""
     surveys = find_surveys(proposal, found)
     names = (*proposal.extra_embed, proposal.embed)
-    return [text for name in names for text in sample_strings(proposal.fields[name], surveys[name])]
+    return [text for name in names for text in _sample_strings(proposal.fields[name].data_type, surveys[name])]
 
 
 def is_exported(sources: Sequence[TableSource], column: ColumnSurvey) -> bool:
@@ -122,8 +125,26 @@ def examples_of(proposal: Proposal, found: SurveyResult) -> dict[str, Sequence[s
     return {name: column.examples for name, column in find_surveys(proposal, found).items()}
 
 
-def sample_strings(field: FieldProposal, column: ColumnSurvey) -> list[str]:
+def _sample_strings(data_type: DataType, column: ColumnSurvey) -> list[str]:
     """Return some of a column's strings, also from within its lists and documents."""
-    if field.data_type.is_string:
+    if data_type.is_string:
         return column.sample
     return [string for text in column.sample for string, colon in _JSON_STRING.findall(text) if not colon]
+
+
+def sample_searchable(data_type: DataType, column: ColumnSurvey) -> list[str]:
+    """Return some of a column's strings if they have words or codes, and not just URLs, UUIDs or hashes."""
+    strings = _sample_strings(data_type, column)
+    is_mixed = data_type is DataType.JSON
+    return strings if has_words_or_codes(strings) and (is_mixed or not are_hashes(strings)) else []
+
+
+def find_dynamic_texts(proposal: Proposal, found: SurveyResult) -> dict[str, list[str]]:
+    """Return a sample of each column that goes into the dynamic field, and that has words or codes."""
+    texts = {}
+    for name, column in find_surveys(proposal, found).items():
+        if proposal.fields[name].undeclared:
+            kind = column.found(proposal.spelling)
+            if holds_strings(kind.data_type, kind.element) and (sample := sample_searchable(kind.data_type, column)):
+                texts[column.name] = sample
+    return texts

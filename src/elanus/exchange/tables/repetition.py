@@ -14,7 +14,7 @@ from elanus.exchange.schema.model_choice import ADDRESS_PARAMETERS, Model, find_
 from elanus.exchange.schema.proposal import PLACEHOLDER, Proposal
 from elanus.functions.parameters import BOOLEANS, lowercase_keys
 from elanus.model import prompts
-from elanus.model.schema import ANALYZER_PARAMS, CollectionSchema, FunctionSchema
+from elanus.model.schema import ANALYZER_PARAMS, DYNAMIC_FIELD_NAME, CollectionSchema, FunctionSchema
 from elanus.model.types import FunctionType
 
 _COMMIT: Final = re.compile(r"[0-9a-f]{40,}")
@@ -48,7 +48,8 @@ def compare_indexed(client: Any, schema: CollectionSchema, proposal: Proposal) -
 
 
 def _compare_inputs(option: str, functions: list[FunctionSchema], proposed: list[tuple[str, ...]]) -> Iterator[str]:
-    existing = [function.source_names for function in functions]
+    # No option names the dynamic field.
+    existing = [tuple(name for name in one.source_names if name != DYNAMIC_FIELD_NAME) for one in functions]
     if sorted(existing) != sorted(proposed):
         spelled = [Note(" " * bool(at), Option(option, ",".join(names))) for at, names in enumerate(existing)]
         yield Note(*spelled) if existing else Note("no ", Option(option))

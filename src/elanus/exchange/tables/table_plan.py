@@ -180,7 +180,7 @@ class TablePlan:
         return check_rows(sources, self.proposal, progress, self.keys.add, on_faults)
 
     def list_skipped_keys(self) -> pa.Array:
-        """Return the keys of the rows that were skipped as units or totals. That is a guess, so their stored rows stay."""
+        """Return the keys of the rows that were taken for units or totals, whose stored rows must stay."""
         name = self.proposal.key_name
         if not name:
             return pa.nulls(0)

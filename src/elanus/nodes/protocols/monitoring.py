@@ -142,6 +142,11 @@ class Monitoring(Protocol):
         ...
 
     @reads
+    async def accepts_dynamic_inputs(self) -> bool:
+        """Return whether a new BM25 function may read the dynamic field: not while an upgrade can be rolled back."""
+        ...
+
+    @reads
     async def applies_prompts(self) -> bool:
         """Return whether a new function may have `apply_prompts`: not while an upgrade can be rolled back."""
         ...

@@ -29,7 +29,7 @@ from elanus.wire.convert.schemas import fill_schema, set_pairs
 from elanus.wire.convert.system_info import deploy_mode, describe_build, describe_system
 from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
-from elanus.wire.proto.own_options import ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS, ON, SHORT_KEYS
+from elanus.wire.proto.own_options import ACCEPTS_DYNAMIC_INPUTS, ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS, ON, SHORT_KEYS
 
 SERVER_VERSION: Final = "2.6.18"
 """The Milvus release that this server is compatible with. SDKs read it from Connect."""
@@ -304,7 +304,11 @@ def loaded_segments(replies: Iterable[SegmentInfo]) -> bytes:
 
 # --- system ---------------------------------------------------------------------------------------------------------
 def connected(
-    identifier: int, is_cluster: bool = False, accepts_extra_inputs: bool = False, applies_prompts: bool = False
+    identifier: int,
+    is_cluster: bool = False,
+    accepts_extra_inputs: bool = False,
+    applies_prompts: bool = False,
+    accepts_dynamic_inputs: bool = False,
 ) -> bytes:
     message = messages().ConnectResponse(identifier=identifier)
     info = message.server_info
@@ -315,6 +319,8 @@ def connected(
         info.reserved[ACCEPTS_EXTRA_INPUTS] = ON
     if applies_prompts:
         info.reserved[APPLIES_PROMPTS] = ON
+    if accepts_dynamic_inputs:
+        info.reserved[ACCEPTS_DYNAMIC_INPUTS] = ON
     return _serialize(message)
 
 

@@ -7,6 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
+from elanus.functions.schema_changes import without_field
 from elanus.model.properties import CAPACITY_PROPERTY, FIELD_DESCRIPTION_PROPERTY
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema, StructSchema
@@ -56,5 +57,6 @@ def with_dynamic_field(schema: CollectionSchema) -> CollectionSchema:
 
 def without_dynamic_field(schema: CollectionSchema) -> CollectionSchema:
     """Return the schema with the dynamic field disabled. Its data is lost: re-enabling creates a new field."""
-    gone = {field.field_id for field in schema.fields if field.is_dynamic}
-    return msgspec.structs.replace(schema.without(gone), enable_dynamic_field=False)
+    if schema.dynamic is not None:
+        schema = without_field(schema, schema.dynamic)
+    return msgspec.structs.replace(schema, enable_dynamic_field=False)

@@ -37,7 +37,7 @@ from elanus.model.requests import (
 from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.nodes.cluster.function_support import require_function_support
-from elanus.nodes.cluster.protocol_version import APPLIES_PROMPTS, JOINS_INPUTS, ClusterProtocol
+from elanus.nodes.cluster.protocol_version import APPLIES_PROMPTS, DYNAMIC_INPUTS, JOINS_INPUTS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
 from elanus.nodes.proxy.cache import CollectionCache
@@ -124,6 +124,9 @@ class CollectionDdl:
 
     async def accepts_extra_inputs(self) -> bool:
         return self._protocol.active >= JOINS_INPUTS
+
+    async def accepts_dynamic_inputs(self) -> bool:
+        return self._protocol.active >= DYNAMIC_INPUTS
 
     async def applies_prompts(self) -> bool:
         return self._protocol.active >= APPLIES_PROMPTS

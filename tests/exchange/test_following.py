@@ -332,7 +332,8 @@ def test_model_server(serve: Callable[..., LocalServer], tmp_path: Path, capsys:
             assert "ingestion_prompt = 'd: '" in goods.refuse(lines, *flags(ingestion_prompt="e: "))
 
             lines = ["id,text,embedding", "1,tea,d", "2,figs,e", "4,rum,f"]
-            goods.load(lines, *flags(), "--delete-others")
+            output = goods.load(lines, *flags(), "--delete-others")
+            assert "Kept the stored vectors of 1 row" in output and "once without --delete-others" in output
             assert sorted(model.take_texts()) == ["d: figs", "d: rum"]
             assert goods.stored("id", "embedding") == ["1,d", "2,e", "4,f"]
             assert client.search("goods", ["d: tea"], limit=1)[0][0]["distance"] > 0.999

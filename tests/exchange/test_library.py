@@ -12,11 +12,13 @@ from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import numpy as np
 import pandas as pd
 import polars as pl
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from pymilvus import DataType, MilvusClient
 from tools.tiny_models import write_lookup
@@ -41,7 +43,7 @@ VALUES: dict[str, list[Any]] = {
     "words": [["a", ""], [], ["b"]],
     "objects": [{"a": [np.int64(1), {"b": math.nan}]}, {"c": "1"}, {}],
     "mixed": [1, "1", True, 2.5, [1, "a"]],
-    "unstorable": [1, math.inf, 2**70, date(2024, 1, 2), Decimal("1.5"), b"x", (1, 2), {1: 2}, [NOON], "\ud800"],
+    "unstorable": [1, math.inf, 2**70, Decimal("Infinity"), b"x", (1, 2), {1: 2}, [NOON], "\ud800"],
 }
 NAMES = ["a", "A", "b", "Release Year", "название", "and", "words", "distance", "column_1"]
 
@@ -216,3 +218,50 @@ def test_search_equals_the_command(server: LocalServer, client: MilvusClient, tm
         ]
     with pytest.raises(elanus.ElanusError, match="passages"):
         elanus.import_table(client, "rows", [{"id": "a"}], delete_others=True)
+
+
+def test_dates_decimals_and_uuids_are_stored_as_from_parquet(client: MilvusClient, tmp_path: Path) -> None:
+    day, code = date(2024, 1, 2), UUID(int=7)
+    columns = {
+        "id": [1, 2],
+        "day": [day, None],
+        "price": [Decimal("19.99"), Decimal("0.10")],
+        "long": [Decimal("12345678901234567890.25"), Decimal("1.50")],
+        "code": [code, None],
+        "facts": [{"day": day, "price": Decimal("1.5")}, None],
+        "days": [[day], []],
+    }
+    table = pa.table(columns | {"code": pa.array([code.bytes, None], pa.uuid())})
+    pq.write_table(table, tmp_path / "a.parquet")
+    stored = []
+    for form in (tmp_path / "a.parquet", table, columns, pd.DataFrame(columns)):
+        client.drop_collection("rows")
+        elanus.import_table(client, "rows", form, words=[])
+        types = {field["name"]: field["type"] for field in client.describe_collection("rows")["fields"]}
+        stored.append((types, read_rows(client)))
+    assert stored[1:] == stored[:1] * 3 and stored[0][1][1]["long"] == "12345678901234567890.25"
+
+    later = {"id": Decimal(2**60 + 1), "long": Decimal("2.50"), "Due Day": day, "price": Decimal("NaN")}
+    elanus.import_table(client, "rows", [later])
+    row = read_rows(client)[2**60 + 1]
+    assert (row["long"], row["Due Day"], row.get("price")) == ("2.50", "2024-01-02T00:00:00Z", None)
+    with pytest.raises(elanus.ElanusError, match="row 1, column id"):
+        elanus.import_table(client, "rows", [{"id": Decimal(3)}, {"id": Decimal("3.5")}])
+
+
+@pytest.mark.parametrize("form", [list, pd.DataFrame, pa.Table.from_pylist])
+def test_integers_that_float32_would_change_are_no_vector(client: MilvusClient, form: Any) -> None:
+    table = form([{"id": 1, "vecinos": [123456789, 2], "vector": [1, 2**30]}])
+    assert any("vecinos is no vector" in note for note in elanus.import_table(client, "rows", table).notes)
+    assert read_rows(client)[1]["vecinos"] == [123456789, 2] and len(client.list_indexes("rows")) == 1
+    client.drop_collection("rows")
+    elanus.import_table(client, "rows", table, vectors="vecinos")
+    assert read_rows(client)[1]["vecinos"] == [123456792, 2]
+    assert any("rounds some of its integers" in note for note in elanus.import_table(client, "rows", table).notes)
+
+
+@pytest.mark.parametrize("code", ["46.17.2", "12/345/6"])
+def test_codes_with_dots_or_slashes_are_searched(client: MilvusClient, code: str) -> None:
+    rows = [{"id": 1, "code": code, "text": "Agents for drinks"}, {"id": 2, "code": None, "text": "Farming of kites"}]
+    elanus.import_table(client, "rows", rows)
+    assert [hit["id"] for hit in elanus.search_text(client, "rows", code)] == [1]

@@ -103,8 +103,8 @@ _HASH: Final = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 """A UUID, a hexadecimal digest, or a long run in which digits and letters alternate, such as a ULID."""
-_CODE: Final = re.compile(r"[^\W\d_]|^\d[\d-]{3,}$")
-"""Finds a letter, or matches a number that stayed text, such as 01234."""
+_CODE: Final = re.compile(r"[^\W\d_]|^\d[\d./-]{3,}$")
+"""Finds a letter, or matches a number that stayed text, such as 01234 or 46.17.2."""
 
 
 class Wordiness(NamedTuple):

@@ -33,7 +33,10 @@ def notes_on(
     for source in sources:
         for note in source.notes:
             paths.setdefault(note, []).append(source.path)
-    notes: list[str] = [Note(f"{list_names(files)}: ", note, kind=as_note(note).kind) for note, files in paths.items()]
+    notes: list[str] = [
+        Note(f"{list_names(files)}: ", note, kind=as_note(note).kind) if any(files) else note
+        for note, files in paths.items()
+    ]
     if is_there:
         has_keys = any(field.key for field in proposal.fields.values())
         outcome = "the rows are added, with new keys"

@@ -49,6 +49,7 @@ class StoredVectors:
         self._inputs = {vector: {name: types[name] for name in one.source_names} for vector, one in functions}
         self._defaults = {field.name for field in schema.fields if field.default is not None}
         self._has_failed = False
+        self.kept_count = 0
 
     def find(self, rows: pa.RecordBatch) -> tuple[Ints64, pa.RecordBatch]:
         """Return the positions of the rows that keep their embeddings, and those rows with them."""
@@ -64,6 +65,7 @@ class StoredVectors:
                 is_kept &= np.asarray(rows[name].is_valid()) if name in rows.schema.names else False
         for vector in self._inputs:
             rows = rows.append_column(vector, stored[vector])
+        self.kept_count += int(is_kept.sum())
         return np.flatnonzero(is_kept), rows.filter(pa.array(is_kept))
 
     def _fetch(self, keys: pa.Array) -> pa.RecordBatch | None:

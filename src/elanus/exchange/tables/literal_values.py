@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from elanus.base.errors import ElanusError
 from elanus.exchange.readers.json_tables import encode_documents
 from elanus.exchange.schema.proposal import FieldProposal
-from elanus.exchange.tables.memory_values import DOCUMENTS, TIME, convert_values
+from elanus.exchange.tables.memory_values import DATE, DOCUMENTS, TIME, convert_values
 from elanus.exchange.values.value_parsing import ParsedColumn, flag_rows
 from elanus.exchange.values.vector_inference import holds_numbers
 from elanus.model.columns import Mask
@@ -34,7 +34,9 @@ def convert_literal(field: FieldProposal, array: pa.Array) -> ParsedColumn:
     kind = field.data_type
     if array.null_count == len(array):
         return _keep(pa.nulls(len(array), pa.large_string() if kind.is_string or kind is DataType.JSON else pa.null()))
-    if array.type == TIME and (field.undeclared or kind is DataType.JSON):
+    if array.type == DATE:  # Unlike a time, it is also taken as a string in JSON, as from Parquet.
+        array = array.cast(TIME)
+    elif array.type == TIME and (field.undeclared or kind is DataType.JSON):
         return _refuse(array)
     if kind is DataType.JSON:
         return _keep(_encode(array))

@@ -15,12 +15,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.limits import ARRAY_CAPACITY_MAX
+from elanus.exchange.notes import Advice, Note, Option, warning
 from elanus.exchange.readers.file_readers import TableSource
 from elanus.exchange.readers.table_detection import TableChunk
 from elanus.exchange.schema.adaptation import describe_field
 from elanus.exchange.schema.proposal import PLACEHOLDER, FieldProposal, Proposal, ProposalError
 from elanus.exchange.schema.survey import SurveyResult
-from elanus.exchange.tables.memory_values import DOCUMENTS, TIME, Role, UnstorableError, convert_column
+from elanus.exchange.tables.memory_values import DATE, DOCUMENTS, TIME, Role, UnstorableError, convert_column
 from elanus.exchange.tables.row_checks import BadRowsError
 from elanus.exchange.tables.table_plan import Table, TableChoices
 from elanus.exchange.values.type_inference import SAMPLE_TEXTS_MAX, ColumnSurvey, ColumnType
@@ -38,6 +39,7 @@ _TYPES: Final = {
     pa.float64(): DataType.DOUBLE,
     pa.large_string(): DataType.VARCHAR,
     TIME: DataType.TIMESTAMPTZ,
+    DATE: DataType.TIMESTAMPTZ,
 }
 
 
@@ -75,15 +77,32 @@ def read_memory(table: Any, schema: CollectionSchema | None, vectors: Collection
     """
     row_count, columns = _split_columns(table)
     arrays, surveys = {}, {}
+    notes: list[str] = []
     for name, column in columns.items():
         role = _find_role(name, schema, vectors)
         try:
-            arrays[name] = array = convert_column(column, role)
+            array = convert_column(column, role)
+            if role is Role.VECTORS and name not in (vectors or ()) and _would_round_integers(array):
+                if schema is None:
+                    role = Role.VALUES
+                    array = convert_column(array, role)
+                    advice = Advice("; ", Option("vectors", name), " makes it one")
+                    notes.append(Note(f"{name} is no vector, since float32 would change its integers", advice))
+                else:
+                    notes.append(warning(f"{name} is a vector field, which rounds some of its integers to float32"))
         except UnstorableError as error:
             raise BadRowsError(f"row {error.row}, column {name}: {error}. Nothing was written") from None
-        surveys[name] = _LiteralSurvey(name, array, role)
-    source = TableSource("", False, False, partial(_split_rows, pa.table(arrays)), [], is_json=True, is_literal=True)
+        arrays[name], surveys[name] = array, _LiteralSurvey(name, array, role)
+    source = TableSource("", False, False, partial(_split_rows, pa.table(arrays)), notes, is_json=True, is_literal=True)
     return MemoryTable([source], SurveyResult(surveys, row_count, (), 0))
+
+
+def _would_round_integers(lists: pa.Array | pa.ChunkedArray) -> bool:
+    if not is_list(lists.type) or not pa.types.is_integer(lists.type.value_type):
+        return False
+    integers = pc.list_flatten(lists)
+    rounded = integers.cast(pa.float32(), safe=False).cast(integers.type, safe=False)
+    return bool(pc.any(pc.not_equal(rounded, integers)).as_py())
 
 
 def _find_role(name: str, schema: CollectionSchema | None, vectors: Collection[str] | None) -> Role:
@@ -91,8 +110,12 @@ def _find_role(name: str, schema: CollectionSchema | None, vectors: Collection[s
         is_vector = name in (vectors or ()) or (vectors != [] and VECTOR_NAME.search(name))
         return Role.VECTORS if is_vector else Role.VALUES
     field = schema.field(name)
-    if field is None or not field.data_type.is_vector:
+    if field is None:
         return Role.VALUES
+    if field.data_type.is_string:
+        return Role.STRINGS
+    if not field.data_type.is_vector:
+        return Role.INTEGERS if field.data_type.is_integer else Role.VALUES
     return Role.SPARSE_VECTORS if field.data_type is DataType.SPARSE_FLOAT_VECTOR else Role.VECTORS
 
 

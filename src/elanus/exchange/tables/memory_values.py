@@ -1,7 +1,7 @@
 """Converts the columns of a table in memory to a few Arrow types, and changes no value but as the manual lists.
 
-The types are null, bool, int64, finite float64, large_string, timestamps in microseconds and UTC, large lists of the
-first five, and large_binary, which holds JSON documents. Lists of numbers that are vectors keep their type.
+The types are null, bool, int64, finite float64, large_string, timestamps in microseconds and UTC, date32, large lists
+of the first five, and large_binary, which holds JSON documents. Lists of numbers that are vectors keep their type.
 """
 
 from __future__ import annotations
@@ -9,27 +9,41 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
 from enum import Enum, auto
 from itertools import chain
 from types import NoneType
 from typing import Any, Final
+from uuid import UUID
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.exchange.readers.json_tables import encode_documents
+from elanus.exchange.values.value_parsing import exact_doubles
 from elanus.exchange.values.vector_inference import holds_numbers
-from elanus.rows.engine_types import is_list, with_elements
+from elanus.model.types import DataType
+from elanus.rows.engine_types import convert_decimals, is_list, unwrap_scalars, with_elements
 
 TIME: Final = pa.timestamp("us", "UTC")
+DATE: Final = pa.date32()
 DOCUMENTS: Final = pa.large_binary()
 DEPTH_MAX: Final = 100
 """Of nested lists and dictionaries. It also ends a value that contains itself."""
-_SCALAR_TYPES: Final = {bool: pa.bool_(), int: pa.int64(), float: pa.float64(), str: pa.large_string(), datetime: TIME}
+_SCALAR_TYPES: Final = {
+    bool: pa.bool_(),
+    int: pa.int64(),
+    float: pa.float64(),
+    str: pa.large_string(),
+    datetime: TIME,
+    date: DATE,
+}
 _STRINGS: Final = (pa.string(), pa.large_string(), pa.string_view())
-_ADVICE: Final = {date: "pass a datetime", tuple: "pass a list", set: "pass a list", bytes: "decode it, or pass Base64"}
+_ADVICE: Final = {tuple: "pass a list", set: "pass a list", bytes: "decode it, or pass Base64"}
+_WIDE_DECIMAL: Final = pa.decimal256(76, 38)
 _TIME_BOUNDS: Final = (datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=UTC))
 
 
@@ -39,6 +53,9 @@ class Role(Enum):
     VALUES = auto()
     VECTORS = auto()
     SPARSE_VECTORS = auto()
+    STRINGS = auto()
+    INTEGERS = auto()
+    """These two are for an existing field, which takes decimals in its own type."""
 
 
 class UnstorableError(ValueError):
@@ -61,6 +78,10 @@ def convert_column(column: Any, role: Role) -> pa.Array | pa.ChunkedArray:
     array = column.combine_chunks() if isinstance(column, pa.ChunkedArray) else column
     if isinstance(array.type, pa.FixedShapeTensorType | pa.JsonType):
         return convert_column(array.storage, role)
+    if pa.types.is_decimal(array.type):
+        return _convert_decimals(array.cast(pa.large_string()), role)
+    if isinstance(array.type, pa.UuidType):
+        return unwrap_scalars(array)
     with suppress(pa.ArrowInvalid):  # The values are then looked at one by one, which finds the row.
         if (converted := _convert_arrow(array)) is not None:
             return converted
@@ -70,6 +91,17 @@ def convert_column(column: Any, role: Role) -> pa.Array | pa.ChunkedArray:
         return convert_values(array.to_pylist(maps_as_pydicts="strict"), role)
     except (KeyError, OverflowError) as error:  # A map repeats a key, or a time is beyond the year 9999.
         raise UnstorableError(str(error)) from None
+
+
+def _convert_decimals(digits: pa.Array, role: Role) -> pa.Array:
+    """Return decimals as doubles, or as their digits if a double would round one of them."""
+    if role is Role.STRINGS:
+        return digits
+    if role is Role.INTEGERS:
+        with suppress(pa.ArrowInvalid):  # The field then refuses the row that has a fraction.
+            return convert_decimals(digits.cast(_WIDE_DECIMAL), DataType.INT64)
+    doubles = exact_doubles(digits)
+    return digits if doubles is None or pc.any(pc.is_inf(doubles)).as_py() else doubles
 
 
 def _mask_of(column: np.ndarray) -> np.ndarray | None:
@@ -98,7 +130,9 @@ def _convert_arrow(array: pa.Array) -> pa.Array | None:
         array = array.cast(TIME)
         is_beyond = pc.or_(pc.less(array, _TIME_BOUNDS[0]), pc.greater(array, _TIME_BOUNDS[1]))
         return None if pc.any(is_beyond).as_py() else array
-    if is_list(kind) and not (pa.types.is_nested(kind.value_type) or pa.types.is_timestamp(kind.value_type)):
+    if pa.types.is_date(kind):
+        return None if _convert_arrow(array.cast(TIME)) is None else array.cast(DATE)
+    if is_list(kind) and not (pa.types.is_nested(kind.value_type) or pa.types.is_temporal(kind.value_type)):
         elements = _convert_arrow(array.flatten())
         return None if elements is None else with_elements(array, elements)
     return None
@@ -119,6 +153,13 @@ def convert_values(values: Sequence[Any], role: Role = Role.VALUES) -> pa.Array:
             plain.append(_simplify(value, role, 0))
         except UnstorableError as error:
             raise UnstorableError(str(error), row) from None
+    kinds = set(map(type, plain)) - {NoneType}
+    if Decimal in kinds and kinds <= {Decimal, int, float}:
+        return _convert_decimals(
+            pa.array([None if one is None else str(one) for one in plain], pa.large_string()), role
+        )
+    if kinds == {date, datetime}:
+        plain = [datetime.combine(value, time(), UTC) if type(value) is date else value for value in plain]
     if (scalars := _gather(plain)) is not None:
         return scalars
     if all(value is None or isinstance(value, list) for value in plain):
@@ -127,7 +168,12 @@ def convert_values(values: Sequence[Any], role: Role = Role.VALUES) -> pa.Array:
             return with_elements(pa.array([value and [None] * len(value) for value in plain]), elements)
     if times := [row for row, value in enumerate(plain) if isinstance(value, datetime)]:
         raise UnstorableError("a time cannot share a column with values of other types", times[0])
-    return encode_documents(plain)
+    return encode_documents([_spell_out(value) if isinstance(value, Decimal) else value for value in plain])
+
+
+def _spell_out(value: date | Decimal | UUID) -> msgspec.Raw:
+    """Return a value as the JSON that it becomes within a nested column of Parquet."""
+    return msgspec.Raw(str(value) if isinstance(value, Decimal) else f'"{value}"')
 
 
 def _stack(values: Sequence[Any]) -> np.ndarray | None:
@@ -163,6 +209,14 @@ def _simplify(value: Any, role: Role, depth: int) -> Any:
         return _simplify_time(value, depth)
     if isinstance(value, bool | int | float | str):
         return _simplify_scalar(value)
+    if isinstance(value, Decimal) and not value.is_finite():
+        return None if value.is_nan() else _simplify_scalar(math.inf)
+    if isinstance(value, date | Decimal | UUID):
+        if depth:
+            return _spell_out(value)
+        if isinstance(value, date):
+            return date.fromordinal(value.toordinal())  # It may be of a subclass.
+        return str(value) if isinstance(value, UUID) else Decimal(value)
     if depth >= DEPTH_MAX:
         raise UnstorableError(f"it is nested more than {DEPTH_MAX} deep")
     if isinstance(value, list | np.ndarray) or (isinstance(value, tuple) and role is Role.VECTORS):

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 
 from elanus.base.counts import count_of
 from elanus.exchange.client import call_errors, describe_error
-from elanus.exchange.notes import NoteKind, Option, as_note, word
+from elanus.exchange.notes import Note, NoteKind, Option, as_note, word
 from elanus.exchange.reporter import Progress, Reporter
 from elanus.exchange.schema import proposal as proposals
 from elanus.exchange.schema.model_choice import describe_fallback
@@ -29,7 +29,7 @@ from elanus.exchange.tables.new_collection import (
 )
 from elanus.exchange.tables.resending import ResendingServer
 from elanus.exchange.tables.row_checks import BadRowsError, FittedRows, OnFaults, RowCheck, fit_sources
-from elanus.exchange.tables.stored_rows import OtherRows, StoredRows, check_deletion, refuse_deletion
+from elanus.exchange.tables.stored_rows import DELETE_OTHERS, OtherRows, StoredRows, check_deletion, refuse_deletion
 from elanus.exchange.tables.supplied_fields import SuppliedFields, SupplyPlanner
 from elanus.exchange.tables.table_keys import TableKeys
 from elanus.exchange.tables.table_plan import Table, TableChoices, TablePlan
@@ -284,19 +284,23 @@ class TableImport:
         progress: Progress,
         on_faults: OnFaults,
     ) -> Written:
+        vectors = self._find_stored_vectors(schema)
         writer = EmbeddingWriter(
             server,
             schema,
             {"collection_name": self._target.collection, **self._target.row_security},
             upsert=self._upserts,
             options=self.plan.supplied.options,
-            vectors=self._find_stored_vectors(schema),
+            vectors=vectors,
             on_refused=on_faults if self._options.skips_bad_rows else None,
         )
         for rows in fitted:
             for count in writer.write(rows):
                 progress(count)
         written = writer.finish()
+        if vectors is not None and vectors.kept_count:
+            kept = f"Kept the stored vectors of {count_of(vectors.kept_count, 'row')} with unchanged text"
+            self._reporter.note(Note(f"{kept}. To renew them for another model, import once without ", DELETE_OTHERS))
         if writer.refused_count and self._counts is not None:
             self._counts = self._subtract_refused(schema, self._counts, writer)
         return written

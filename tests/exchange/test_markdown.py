@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from elanus.exchange.documents.extraction import read_document
 from tests.exchange.test_passages import BUDGET, body_of, paragraph, passages_of
 
 CASES = {
@@ -78,3 +79,34 @@ def test_rows_of_numbers_in_an_html_table_have_their_lines(tmp_path: Path) -> No
     assert passages and all(
         body_of(passage).startswith(f"| Line | Share |\n| {passage.line} |") for passage in passages
     )
+
+
+RECIPE = """---
+title: Lentil soup
+layout: recipe page
+author: Jane Doe
+image: /images/lentil soup/large.png
+date: 2024-01-02 10:00:00 +0100
+ingredients: &all
+- red lentils
+- a spoon of cumin
+- salt
+steps:
+  - {text: Simmer until it thickens., again: *all}
+---
+"""
+
+
+@pytest.mark.parametrize("body", ["", "Enjoy it hot."])
+def test_front_matter_with_more_prose_than_the_body_is_content(tmp_path: Path, body: str) -> None:
+    (path := tmp_path / "soup.md").write_text(RECIPE + body)
+    document = read_document(path)
+    expected = [("red lentils", 8), ("a spoon of cumin", 9), ("salt", 10), ("Simmer until it thickens.", 12)]
+    assert document.front_content in document.sections and document.front_content.lines == expected
+    assert not document.unread_keys
+
+
+def test_less_prose_in_front_matter_is_named(tmp_path: Path) -> None:
+    (path := tmp_path / "soup.md").write_text(RECIPE + "This soup is good in winter. " * 3)
+    document = read_document(path)
+    assert document.unread_keys == ("ingredients", "steps") and "cumin" not in str(document.sections)

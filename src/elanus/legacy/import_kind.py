@@ -1,13 +1,15 @@
-"""How release 0.4.0 asked whether a path holds documents. See `app.commands.import_kind`."""
+"""How earlier releases asked whether a path holds documents, and which other directory a collection has."""
 
 from __future__ import annotations
 
 import argparse
 import os
+from collections.abc import Sequence
 from pathlib import Path
 
 from elanus.app.commands.import_kind import ImportJob, choose_kind
 from elanus.app.commands.terminal import escape_controls, print_note
+from elanus.exchange.documents.sync import PassageStore
 from elanus.exchange.readers.file_readers import is_table_directory
 
 
@@ -30,3 +32,8 @@ def note_documents_left_out(args: argparse.Namespace) -> None:
         is_documents, note = choose_kind(job)
     if note and not is_documents:
         print_note(escape_controls(note))
+
+
+def find_other_folder(self: PassageStore, folders: Sequence[str]) -> str | None:
+    """Return a directory besides these from which the collection has passages."""
+    return min(self.list_directories().difference(folders), default=None)

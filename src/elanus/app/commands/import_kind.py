@@ -108,7 +108,7 @@ def find_table_option(args: argparse.Namespace) -> str | None:
 def choose_kind(job: ImportJob) -> KindChoice:
     """Decide by an option, else by the existing collection, else by a Parquet file, else by the number of files."""
     args = job.args
-    if any(getattr(args, name, None) for name in _DOCUMENT_OPTIONS):
+    if any(getattr(args, name, None) for name in _DOCUMENT_OPTIONS) or getattr(args, "folder", None) is not None:
         return KindChoice(True)
     if getattr(args, "table", False) or not all(map(_may_hold_documents, args.files)):
         return KindChoice(False)

@@ -24,6 +24,11 @@ def choose_passages(
     """Return the document's `passages`, or the earlier ones if more of them are stored."""
     if not stored_bodies or stored_bodies == _collect_bodies(passages):
         return passages
+    if has_moved and document.front_content is not None:  # Release 0.8.0 left that out.
+        content = split_section(document.front_content, budget)
+        others = [passage for passage in passages if passage not in content]
+        if stored_bodies == _collect_bodies(others):
+            return others
     sections = document.source_sections or document.sections
     earlier = [passage for section in sections for passage in split_section(section, budget, repeats_headers=False)]
     if has_moved and stored_bodies == _collect_bodies(earlier):

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from elanus.base.limits import MIB
+from elanus.exchange.documents.folders import compose
 
 FILE_BYTES_MAX: Final = MIB
 LINE_BYTES_MAX: Final = 4096
@@ -50,7 +51,7 @@ class Gitignore:
 
     def __init__(self, content: bytes) -> None:
         self._patterns: list[_Pattern] = []
-        for line in content.removeprefix(codecs.BOM_UTF8).split(b"\n"):
+        for line in _compose(content.removeprefix(codecs.BOM_UTF8)).split(b"\n"):
             if 0 < len(line) <= LINE_BYTES_MAX and not line.startswith(b"#"):
                 with suppress(ValueError):
                     self._patterns.append(_compile(line.removesuffix(b"\r")))
@@ -58,11 +59,16 @@ class Gitignore:
     def ignores(self, path: str) -> bool | None:
         """Return whether a file, or a directory with a final '/', is ignored. None if no pattern matches."""
         is_directory = path.endswith("/")
-        subject = os.fsencode(path if is_directory else f"{path}/")
+        subject = _compose(os.fsencode(path if is_directory else f"{path}/"))
         for pattern in reversed(self._patterns):
             if (is_directory or not pattern.needs_directory) and pattern.regex.fullmatch(subject):
                 return not pattern.is_negated
         return None
+
+
+def _compose(text: bytes) -> bytes:
+    """Patterns match in either Unicode form, as git's do on macOS."""
+    return compose(text.decode(errors="surrogateescape")).encode(errors="surrogateescape")
 
 
 def read_gitignore(directory: Path) -> Gitignore | None:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from elanus.exchange.documents.front_matter import read_front_matter
+from elanus.exchange.documents.front_matter import split_front_matter
 from elanus.exchange.documents.markup import markdown_sections, parse_blocks, take_front_matter
 from elanus.exchange.documents.sections import Document, Line, Section
 from elanus.exchange.documents.web_pages import convert_fragment
@@ -25,7 +25,7 @@ def read_markdown(text: str, name: str) -> Document:
 
     The front matter is a section of its own, so that a new tag changes no other passage.
     """
-    title, searchable, body = read_front_matter(text)
+    (title, searchable, body), prose = split_front_matter(text)
     lines = list(_convert_html_blocks(body))
     converted = "\n".join(line.text for line in lines)
     numbers: dict[int | None, int | None] = {index: line.number for index, line in enumerate(lines, 1)}
@@ -37,10 +37,18 @@ def read_markdown(text: str, name: str) -> Document:
     source_sections = sections if source == converted else markdown_sections(source_title, source, name)
     if not searchable and not converted.strip() and title.text.strip():
         searchable = [title]
-    if not searchable:
-        return Document(sections, source_sections=None if source == converted else source_sections)
-    front_matter = Section(sections[0].headings, searchable)
-    return Document([front_matter, *sections], source_sections=source_sections, front_matter=front_matter)
+    if not searchable and not prose.lines:
+        earlier = None if source == converted else source_sections
+        return Document(sections, source_sections=earlier, unread_keys=prose.keys)
+    front_matter = Section(sections[0].headings, searchable) if searchable else None
+    content = Section(sections[0].headings, prose.lines) if prose.lines else None
+    return Document(
+        [*filter(None, (front_matter, content)), *sections],
+        source_sections=source_sections,
+        front_matter=front_matter,
+        front_content=content,
+        unread_keys=prose.keys,
+    )
 
 
 def _convert_html_blocks(text: str) -> Iterator[Line]:

@@ -44,6 +44,10 @@ class Document(NamedTuple):
     """A Markdown file as release 0.5.0 read it: with its HTML, and with TOML front matter as text."""
     front_matter: Section | None = None
     """The one of `sections` that has the searchable values of the front matter."""
+    front_content: Section | None = None
+    """The one that has the front matter's other prose, if that is more than the body's."""
+    unread_keys: tuple[str, ...] = ()
+    """Otherwise, the keys that have it."""
 
 
 class Heading(NamedTuple):

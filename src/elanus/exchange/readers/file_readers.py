@@ -11,7 +11,6 @@ import mmap
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
@@ -20,9 +19,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import pyarrow as pa
 
-from elanus.base.errors import ElanusError
 from elanus.base.platform import SYSTEM
-from elanus.exchange.errors import UnreadableError
+from elanus.exchange.errors import UnreadableError, reporting_parser_errors
 from elanus.exchange.export_origin import ExportOrigin, read_origin
 from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.readers.array_files import ARRAY_EXTENSIONS, open_arrays
@@ -89,19 +87,6 @@ class TableSource(NamedTuple):
     """The table is in memory. Its names are never changed, and its strings never parsed."""
 
 
-@contextmanager
-def _reading(path: str) -> Iterator[None]:
-    """Report whatever a parser raises on a damaged file as UnreadableError."""
-    try:
-        yield
-    except (ElanusError, KeyboardInterrupt, GeneratorExit, MemoryError):
-        raise
-    except BaseException as error:  # A panic in a Rust library is no Exception.
-        if isinstance(error, OSError) and error.filename:
-            raise
-        raise UnreadableError(f"{path} cannot be read: {error or type(error).__name__}") from error
-
-
 def open_sources(
     paths: Sequence[str], choices: TextFileOptions, find_fields: Callable[[], Mapping[str, DataType]] = dict
 ) -> list[list[TableSource]]:
@@ -139,7 +124,7 @@ def find_table_files(path: str, excluded: Path | None, is_skipped: Callable[[Pat
 def _list_shards(path: str, find_fields: Callable[[], Mapping[str, DataType]]) -> tuple[list[Shard], list[str]]:
     if not os.path.isdir(path) or stored_table(path) is not None:
         return [Shard(path, {})], []
-    with _reading(path):
+    with reporting_parser_errors(path):
         shards, notes = find_shards(path, _SHARDS)
     outer = parse_directories(SYSTEM.absolute_path(path).split("/"))
     if not outer and not any(shard.partition for shard in shards):
@@ -171,11 +156,11 @@ def open_source(path: str, choices: TextFileOptions, first_id: int = 0) -> Table
 
     The rows of a lone matrix are numbered from `first_id`. Raises UnreadableError or OSError, also while it is read.
     """
-    with _reading(path):
+    with reporting_parser_errors(path):
         source = _open(path, choices, first_id)
 
     def read() -> Iterator[TableChunk]:
-        with _reading(path):
+        with reporting_parser_errors(path):
             yield from join_dimensions(source.read(), partial(_note, source.notes))
 
     return source._replace(read=read)

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from elanus.exchange.errors import UnreadableError
+from elanus.exchange.errors import UnreadableError, reporting_parser_errors
 from elanus.exchange.notes import Advice, Note, NoteKind, Option
 from elanus.exchange.readers.sheet_extents import Extent, empty_sparse_ods, measure_xlsx
 from elanus.exchange.readers.table_detection import Block
@@ -126,9 +126,10 @@ def _apply_formats(path: str, sheet: str, rows: list[list[str]]) -> list[str]:
     if not path.lower().endswith(_WITH_FORMATS):
         return [f"{unread}; save the file as .xlsx or .csv to keep them"]
     try:
-        padded, without_result = _read_formats(path, sheet, rows)
-    except Exception as error:  # openpyxl raises anything for a style that it does not know, and calamine has the rows.
-        cause = f"openpyxl fails on this workbook with a {type(error).__name__}"
+        with reporting_parser_errors(path):
+            padded, without_result = _read_formats(path, sheet, rows)
+    except UnreadableError as error:  # It rejects styles that it does not know, and calamine has read the rows.
+        cause = f"openpyxl fails on this workbook ({type(error.__cause__).__name__})"
         advice = "save it again with a spreadsheet program, as .xlsx or .csv"
         return [Note(f"{unread}: {cause}; {advice}", kind=NoteKind.DOUBTFUL_ROWS)]
     for texts, column, text in padded:

@@ -6,7 +6,7 @@ The model takes most of the time, so requests are small and serial: progress sho
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -30,7 +30,32 @@ from elanus.model.schema import CollectionSchema
 REQUEST_ROWS_MAX: Final = 1024
 FIRST_REFUSALS_MAX: Final = 1000
 """A model that refuses so many rows before it accepts one is taken to refuse all."""
-_REFUSED_ROW: Final = re.compile(re.escape(REFUSED_ROW_TEXT).replace(re.escape("{}"), r"(\d+)") + "$")
+_REFUSED_ROW: Final = re.compile(re.escape(REFUSED_ROW_TEXT).replace(re.escape("{}"), r"(\d+)"))
+_SPAN: Final = re.compile(r"^rows \d+ to \d+: ")
+"""`write` begins an error with this."""
+
+
+def send_accepted(positions: Ints64, send: Callable[[Ints64], None]) -> Iterator[tuple[int, str]]:
+    """Send these rows, in parts if needed, and yield the position of each that the model refuses, with the reason.
+
+    Raises any other error, also if the model refuses the server's probe text too. The server may name another row of an
+    upsert, so one counts as refused only alone.
+    """
+    pending = [positions]
+    while pending:
+        part = pending.pop()
+        try:
+            if len(part):
+                send(part)
+        except call_errors() as error:
+            match = _REFUSED_ROW.search(describe_error(error))
+            if match is None:
+                raise
+            if len(part) == 1:
+                yield int(part[0]), _SPAN.sub("", describe_error(error)[: match.start()])
+            else:
+                row = min(int(match[1]), len(part) - 1)
+                pending += reversed(np.split(part, [row, row + 1, (row + len(part) + 1) // 2]))
 
 
 class StoredVectors:
@@ -138,27 +163,20 @@ class EmbeddingWriter:
         return Written(self._row_count - self.refused_count, keys)
 
     def _embed(self, fitted: FittedRows, positions: Ints64) -> None:
-        """Write these rows of the batch. The server may name another row of an upsert, so one is refused only alone."""
-        pending = [positions]
-        while pending:
-            part = pending.pop()
-            try:
-                if len(part):
-                    self._send(fitted.batch.take(part), self._options)
-            except call_errors() as error:
-                match = _REFUSED_ROW.search(describe_error(error))
-                if match is None or self._on_refused is None:
-                    raise
-                if len(part) > 1:
-                    row = min(int(match[1]), len(part) - 1)
-                    pending += reversed(np.split(part, [row, row + 1, (row + len(part) + 1) // 2]))
-                    continue
-                self._last_refusal = describe_error(error)[: match.start()]
-                self._on_refused(
-                    [fitted.describe_row(part[0], "", f"the model refuses its text: {self._last_refusal}")]
-                )
-                self.refused_count += 1
-                self._require_accepted_row(FIRST_REFUSALS_MAX)
+        """Write these rows of the batch."""
+
+        def send(part: Ints64) -> None:
+            self._send(fitted.batch.take(part), self._options)
+
+        if self._on_refused is None:
+            if len(positions):
+                send(positions)
+            return
+        for position, reason in send_accepted(positions, send):
+            self._last_refusal = reason
+            self._on_refused([fitted.describe_row(position, "", f"the model refuses its text: {reason}")])
+            self.refused_count += 1
+            self._require_accepted_row(FIRST_REFUSALS_MAX)
 
     def _require_accepted_row(self, refusals_min: int) -> None:
         if not self._accepted_count and self.refused_count >= refusals_min:

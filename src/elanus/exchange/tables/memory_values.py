@@ -42,7 +42,7 @@ _SCALAR_TYPES: Final = {
     date: DATE,
 }
 _STRINGS: Final = (pa.string(), pa.large_string(), pa.string_view())
-_ADVICE: Final = {tuple: "pass a list", set: "pass a list", bytes: "decode it, or pass Base64"}
+_ADVICE: Final[dict[type, str]] = {tuple: "pass a list", set: "pass a list", bytes: "decode it, or pass Base64"}
 _WIDE_DECIMAL: Final = pa.decimal256(76, 38)
 _TIME_BOUNDS: Final = (datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=UTC))
 

@@ -68,7 +68,7 @@ def test_dynamic_columns_are_searched_after_every_kind_of_write(
 
 
 def test_a_field_without_words_carries_the_search(client: MilvusClient) -> None:
-    rows = [{"id": 1, "link": "https://example.org/1", "vector": [1, 2], "Product Name": "kettle"}]
+    rows = [{"id": 1, "link": "https://example.org/1", "vector": [1, 2], "Product\nName\xa0:": "kettle"}]
     elanus.import_table(client, "fruit", rows)
     assert find(client, "kettles") == [1]
 

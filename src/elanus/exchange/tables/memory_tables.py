@@ -170,7 +170,8 @@ def _check_columns(pairs: list[tuple[Any, Any]], row_count: int) -> dict[str, An
     if row_count and not pairs:
         raise BadRowsError("the rows have no columns")
     for name, values in pairs:
-        if not isinstance(name, str) or not name or name.startswith("$") or not name.isprintable():
+        # A sheet's header often has line breaks and no-break spaces.
+        if not isinstance(name, str) or not name or name.startswith("$") or not "".join(name.split()).isprintable():
             raise BadRowsError(f"the column {name!r} needs another name: a printable string that does not start with $")
         if name in columns:
             raise BadRowsError(f"two columns are named {name}")

@@ -75,6 +75,13 @@ def test_remarks_beside_the_header_hide_no_row(tmp_path: Path, seed: int) -> Non
     assert sum(values.count("check") for values in columns.values()) == sum(row.count("check") for row in rows)
 
 
+@pytest.mark.parametrize("header", [["word"], ["word", "meaning"]])
+def test_a_narrow_list_keeps_the_rows_above_a_remark(tmp_path: Path, header: list[str]) -> None:
+    rows = [["tea"] * len(header) + ["check", "later"] * (row == 9) for row in range(20)]
+    columns, warnings = read(save(tmp_path / "a.xlsx", {"Words": [header, *rows]}))
+    assert columns["word"] == ["tea"] * 20 and not warnings
+
+
 def test_a_remark_alone_is_no_row_and_makes_no_total(tmp_path: Path) -> None:
     rows = [["name", "price"], ["Shell", 1, "old"], [None, None, None, "ask Ann"], ["Total", 2]]
     columns, (warning,) = read(save(tmp_path / "a.xlsx", {"Goods": rows}))

@@ -29,6 +29,7 @@ EMPTY_STRING: Final = "\ud800"
 _TOTALS: Final = re.compile(r"(grand |sub)?totals?|sums?|summe|gesamt|insgesamt|total général|totale|average", re.I)
 _NUMBERED_COLUMNS_MIN: Final = 8
 _USUAL_SHARE, _NEARLY_ALL_SHARE = 0.5, 0.9
+"""The shares of rows that fill a column which a header must name, if its rival looks like a header, and if not."""
 _TITLE_ROWS_MAX: Final = 5
 _YEAR: Final = re.compile(r"(1[89]|20)\d\d")
 
@@ -132,10 +133,12 @@ def _find_narrower_header(table: Sequence[tuple[int, list[str]]], fullest: int) 
     share = _USUAL_SHARE if may_be_header else _NEARLY_ALL_SHARE
     is_filled = np.array([[bool(cell) for cell in cells] for cells in rows])
     for position in range(fullest):
-        is_usual = is_filled[position + 1 :].mean(axis=0) > share
+        is_unnamed_usual = (is_filled[position + 1 :].mean(axis=0) > share) & ~is_filled[position]
         name_count = is_filled[position].sum()
-        may_be_title = name_count < 2 or (name_count == 2 and may_be_header and fullest - position <= _TITLE_ROWS_MAX)
-        if not may_be_title and is_filled[position, 1:][is_usual[1:]].all() and _is_header(rows[position]):
+        is_short = name_count == 1 or (name_count == 2 and may_be_header)
+        may_be_title = is_short and fullest - position <= _TITLE_ROWS_MAX
+        names_all = not is_unnamed_usual[1 if name_count > 1 else 0 :].any()
+        if names_all and not may_be_title and _is_header(rows[position]):
             return position
     return fullest
 

@@ -157,9 +157,9 @@ def _read_formats(
                 if not text and cell.data_type in ("f", "e"):
                     without_result.setdefault(column, cell.coordinate)
                 elif text.isdecimal() and cell.data_type in ("n", "f"):
-                    shown = _pad(text, cell.number_format or "")
-                    if shown != text:
-                        padded.append((texts, column, shown))
+                    number_format = cell.number_format or ""
+                    if "0" in number_format:
+                        padded.append((texts, column, _pad(text, number_format)))
     return padded, without_result
 
 

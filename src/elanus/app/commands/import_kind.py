@@ -17,9 +17,9 @@ from elanus.base.platform import SYSTEM
 from elanus.exchange.documents.census import count_documents, count_tables
 from elanus.exchange.documents.extraction import EXTENSIONS
 from elanus.exchange.documents.listing import Listing, scan_documents
-from elanus.exchange.file_readers import is_table_directory
-from elanus.exchange.proposal import collection_name
-from elanus.exchange.target import ImportTarget
+from elanus.exchange.readers.file_readers import is_table_directory
+from elanus.exchange.schema.column_names import collection_name
+from elanus.exchange.tables.target import ImportTarget
 from elanus.model.passages import has_passages
 from elanus.model.schema import CollectionSchema
 
@@ -108,7 +108,7 @@ def find_table_option(args: argparse.Namespace) -> str | None:
 def choose_kind(job: ImportJob) -> KindChoice:
     """Decide by an option, else by the existing collection, else by a Parquet file, else by the number of files."""
     args = job.args
-    if any(getattr(args, name, None) for name in _DOCUMENT_OPTIONS):
+    if any(getattr(args, name, None) for name in _DOCUMENT_OPTIONS) or getattr(args, "folder", None) is not None:
         return KindChoice(True)
     if getattr(args, "table", False) or not all(map(_may_hold_documents, args.files)):
         return KindChoice(False)

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from elanus.base.limits import MIB
-from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.errors import UnreadableError
 
 DOCUMENT_BYTES_MAX: Final = 16 * MIB
 """Size limit of a text file, and of the text in any other file."""
@@ -44,6 +44,10 @@ class Document(NamedTuple):
     """A Markdown file as release 0.5.0 read it: with its HTML, and with TOML front matter as text."""
     front_matter: Section | None = None
     """The one of `sections` that has the searchable values of the front matter."""
+    front_content: Section | None = None
+    """The one that has the front matter's other prose, if that is more than the body's."""
+    unread_keys: tuple[str, ...] = ()
+    """Otherwise, the keys that have it."""
 
 
 class Heading(NamedTuple):

@@ -111,16 +111,22 @@ class _Span:
 
 
 def highlight_fragments(
-    texts: pa.Array, tokens: Tokens, requested: Sequence[Collection[str]], how: HighlightOptions
+    texts: pa.Array,
+    tokens: Tokens,
+    requested: Sequence[Collection[str]],
+    how: HighlightOptions,
+    always: Collection[str] = (),
 ) -> list[list[str]]:
-    """Return each text's fragments, highlighting those of its `tokens` whose terms are in its `requested` set."""
+    """Return each text's fragments, highlighting its `tokens` whose terms are in its `requested` set or in `always`."""
     terms = tokens.terms.to_pylist()
+    is_common = [term in always for term in terms]
     numbers = tokens.term_numbers.tolist()
     found = []
     free, tag_length = OUTPUT_BYTES_MAX, max(map(len, how.pre_tags)) + max(map(len, how.post_tags))
     for row, text in enumerate(texts.to_pylist()):
         first, last = int(tokens.offsets[row]), int(tokens.offsets[row + 1])
-        hits = [position for position in range(first, last) if terms[numbers[position]] in requested[row]]
+        own = requested[row]
+        hits = [at for at in range(first, last) if is_common[numbers[at]] or terms[numbers[at]] in own]
         characters = _character_numbers(text)
         spans = zip(characters[tokens.starts[hits]].tolist(), characters[tokens.ends[hits]].tolist(), strict=True)
         fragments = _fragments(deque(_merge_spans(spans)), how)

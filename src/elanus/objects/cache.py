@@ -62,10 +62,12 @@ from elanus.objects.store import (
     ObjectInfo,
     ObjectNotFoundError,
     ObjectStore,
+    ReadChunks,
     RequestListener,
     check_key,
     check_readable_key,
     list_versions,
+    put_stream,
     read_version,
     watch_requests,
 )
@@ -202,6 +204,9 @@ class CachedObjectStore:
 
     async def put(self, key: str, data: Content) -> None:
         await self._remote.put(key, data)
+
+    async def put_stream(self, key: str, size_bytes: int, read_chunks: ReadChunks) -> None:
+        await put_stream(self._remote, key, size_bytes, read_chunks)
 
     async def try_copy(self, file: FileRef, key: str) -> bool:
         return isinstance(self._remote, CopyingStore) and await self._remote.try_copy(file, key)

@@ -12,7 +12,16 @@ from typing import Final, TypeVar
 
 from elanus.base.errors import StorageError
 from elanus.objects.remote import ExpiredCredentialsError, StoreRefusesError
-from elanus.objects.store import Content, FileVersion, ObjectInfo, ObjectStore, list_versions, read_version
+from elanus.objects.store import (
+    Content,
+    FileVersion,
+    ObjectInfo,
+    ObjectStore,
+    ReadChunks,
+    list_versions,
+    put_stream,
+    read_version,
+)
 
 T = TypeVar("T")
 
@@ -38,6 +47,9 @@ class ExternalStore:
 
     async def put(self, key: str, data: Content) -> None:
         await _naming_refusals(self._store.put(key, data))
+
+    async def put_stream(self, key: str, size_bytes: int, read_chunks: ReadChunks) -> None:
+        await _naming_refusals(put_stream(self._store, key, size_bytes, read_chunks))
 
     async def get(self, key: str) -> bytes:
         return await _naming_refusals(self._store.get(key))

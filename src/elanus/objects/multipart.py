@@ -17,7 +17,7 @@ invisible and must be removed by a lifecycle rule of the bucket.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -27,6 +27,8 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.objects import paths
 
 PART_BYTES: Final = 8 * MIB
+PARTS_MAX: Final = 10_000
+"""S3's limit for one object. The parts of an object above 78 GiB grow to stay within it."""
 PARTS_AT_ONCE: Final = 4
 PART_RETRIES_MAX: Final = 10
 TEMPORARY_KEY_TTL_MS: Final = 24 * 3600 * 1000
@@ -62,8 +64,15 @@ class MultipartUploader:
         """Upload the concatenated buffers, replacing any object under the key. Raises obstore's errors."""
         # obstore applies its limit only between two buffers.
         parts = [view[start : start + PART_BYTES] for view in content for start in range(0, len(view), PART_BYTES)]
-        options = {"use_multipart": True, "chunk_size": PART_BYTES, "max_concurrency": self._parts_at_once}
-        await self._library.put_async(self._store, key, parts, **options)
+        await self.upload_chunks(key, parts, sum(map(len, parts)))
+
+    async def upload_chunks(
+        self, key: str, chunks: Sequence[memoryview] | AsyncIterator[memoryview], size_bytes: int
+    ) -> None:
+        """Like `upload`, for chunks of about a part's size. If their iterator raises, the upload is aborted."""
+        part_bytes = max(PART_BYTES, -(-size_bytes // PARTS_MAX))
+        options = {"use_multipart": True, "chunk_size": part_bytes, "max_concurrency": self._parts_at_once}
+        await self._library.put_async(self._store, key, chunks, **options)
 
     async def forget(self, *names: str) -> None:
         """Delete temporary keys. If that fails, garbage collection removes them when they expire."""

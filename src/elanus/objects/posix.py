@@ -33,7 +33,7 @@ from typing import Final, TypeVar
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, UnavailableError, check
 from elanus.base.limits import KIB, MIB
 from elanus.base.lru import LruCache
-from elanus.base.runtime.interfaces import Runtime, is_absolute, modified_ns
+from elanus.base.runtime.interfaces import AppendFile, Runtime, is_absolute, modified_ns
 from elanus.model.segment import FileRef
 from elanus.objects.paths import COLLECTIONS_PREFIX
 from elanus.objects.store import (
@@ -43,6 +43,7 @@ from elanus.objects.store import (
     ObjectExistsError,
     ObjectInfo,
     ObjectNotFoundError,
+    ReadChunks,
     UserKey,
     buffers,
     check_key,
@@ -136,13 +137,29 @@ class PosixObjectStore:
     async def put(self, key: str, data: Content) -> None:
         await self._write(partial(self._put, key, data))
 
+    async def put_stream(self, key: str, size_bytes: int, read_chunks: ReadChunks) -> None:
+        """Implement `StreamingStore`."""
+        check_key(key)
+        run_io, temporary = self._runtime.compute.run_io, f"{self._temporary}/{self._runtime.random.token()}"
+        try:
+            file = await self._write(partial(self._begin_stream, temporary, size_bytes))
+            try:
+                async for chunk in read_chunks():
+                    await self._write(partial(file.append, memoryview(chunk)))
+                await self._write(file.sync)
+            finally:
+                file.close()
+            await self._write(partial(self._publish_stream, temporary, key))
+        finally:
+            await run_io(self._files.remove, temporary)
+
     async def try_copy(self, file: FileRef, key: str) -> bool:
         """Add a hard link."""
-        return await self._write(partial(self._link, file, key))
+        return self._failure is None and await self._write(partial(self._link, file, key))
 
     async def _write(self, blocking_call: Callable[[], T]) -> T:
         try:
-            return await self._runtime.compute.run_io(blocking_call)
+            return await self._runtime.compute.run_io(self._guard, blocking_call)
         except StorageError as error:
             if self._on_failure is not None:
                 notify, self._on_failure = self._on_failure, None
@@ -178,25 +195,41 @@ class PosixObjectStore:
         return self._path(key)
 
     # --- blocking implementations -----------------------------------------------------------------------------------
-    def _put(self, key: str, data: Content) -> None:
+    def _guard(self, write: Callable[[], T]) -> T:
+        """Run a write, unless an earlier one has failed."""
         if self._failure is not None:
             raise StorageError(f"the object store takes no more writes: {self._failure}")
-        check_key(key)
-        path = self._path(key)
-        directory = path.rpartition("/")[0]
         try:
-            taken = self._files.exists(path) or not self._write_and_name(path, data)
-            if taken and not self._same_bytes(path, data):
-                raise ObjectExistsError(f"object {key} exists with other bytes")
-            self._sync_name(directory)
+            return write()
         except StorageError as error:
             self._failure = error.message
             raise
 
+    def _put(self, key: str, data: Content) -> None:
+        check_key(key)
+        path = self._path(key)
+        taken = self._files.exists(path) or not self._write_and_name(path, data)
+        if taken and not self._same_bytes(path, data):
+            raise ObjectExistsError(f"object {key} exists with other bytes")
+        self._sync_name(path.rpartition("/")[0])
+
+    def _begin_stream(self, temporary: str, size_bytes: int) -> AppendFile:
+        self._check_headroom(size_bytes)
+        return self._files.create(temporary)
+
+    def _publish_stream(self, temporary: str, key: str) -> None:
+        path = self._path(key)
+        try:
+            self._name_in_directory(temporary, path)
+        except FileExistsError:
+            if not self._same_bytes(path, self._files.map(temporary)):
+                raise ObjectExistsError(f"object {key} exists with other bytes") from None
+        self._sync_name(path.rpartition("/")[0])
+
     def _link(self, file: FileRef, key: str) -> bool:
         check_key(key)
         path, temporary = self._path(key), f"{self._temporary}/{self._runtime.random.token()}"
-        if self._failure is not None or self._stat(file.key) != ObjectInfo(file.key, file.size_bytes):
+        if self._stat(file.key) != ObjectInfo(file.key, file.size_bytes):
             return False
         try:
             self._files.link(self._path(file.key), temporary)
@@ -205,11 +238,7 @@ class PosixObjectStore:
             return False  # A put explains the failure, or finds that an earlier attempt stored these bytes.
         finally:
             self._files.remove(temporary)
-        try:
-            self._sync_name(path.rpartition("/")[0])
-        except StorageError as error:
-            self._failure = error.message
-            raise
+        self._sync_name(path.rpartition("/")[0])
         return True
 
     def _write_and_name(self, path: str, data: Content) -> bool:

@@ -19,7 +19,7 @@ it first and unpins it after dropping every mapping. A pinned file is not evicte
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from typing import Final, Protocol, runtime_checkable
 
@@ -32,6 +32,8 @@ from elanus.model.segment import FileRef
 Buffer = bytes | bytearray | memoryview
 Content = Buffer | Sequence[Buffer]
 """One buffer, or several that are stored back to back without joining them in memory."""
+ReadChunks = Callable[[], AsyncIterator[Buffer]]
+"""Yields an object's bytes in order. Each call starts from the first byte again."""
 
 KEY_LENGTH_MAX: Final = 1024
 COMPONENT_BYTES_MAX: Final = 255
@@ -272,6 +274,23 @@ class CopyingStore(Protocol):
         but may share damage.
         """
         ...
+
+
+@runtime_checkable
+class StreamingStore(Protocol):
+    """An `ObjectStore` that can write an object without holding it in memory."""
+
+    async def put_stream(self, key: str, size_bytes: int, read_chunks: ReadChunks) -> None:
+        """Like `put`, for a key that only ever gets these bytes. If `read_chunks` raises, nothing is stored."""
+        ...
+
+
+async def put_stream(store: ObjectStore, key: str, size_bytes: int, read_chunks: ReadChunks) -> None:
+    """See `StreamingStore`. Any other store gets the whole object at once."""
+    if isinstance(store, StreamingStore):
+        await store.put_stream(key, size_bytes, read_chunks)
+    else:
+        await store.put(key, [chunk async for chunk in read_chunks()])
 
 
 class RequestListener(Protocol):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -30,6 +31,7 @@ from elanus.nodes.protocols.backup import BackupReceipt, Backups, ChunkRequest
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
+from elanus.objects.file_copy import STREAMED_BYTES_MIN, list_range_reads, stream_file
 from elanus.objects.remote import StoreRefusesError
 from elanus.objects.store import ObjectStore, list_sizes, stat_sizes
 from elanus.objects.transfers import TransferWindow
@@ -259,26 +261,30 @@ class _Download:
 
     async def fetch(self, file: FileRef) -> list[bytes]:
         """Download and verify a file, and return its chunks."""
-
-        async def read(offset: int, length: int) -> bytes:
-            request = ChunkRequest(moment_id=self._backup_point_id, key=file.key, offset=offset, length=length)
-            return await self._server.read_piece(request)
-
-        chunks = await self._ranges.map_ranges(read, file.size_bytes)
+        chunks = await self._ranges.map_ranges(partial(self._read, file), file.size_bytes)
         found = sum(map(len, chunks)), await self._runtime.compute.run_io(checksum, chunks)
         if found != (file.size_bytes, file.checksum):
             raise CorruptedError(f"{file.key} fails its checksum: the server's copy is damaged")
         return chunks
+
+    async def _read(self, file: FileRef, offset: int, length: int) -> bytes:
+        request = ChunkRequest(moment_id=self._backup_point_id, key=file.key, offset=offset, length=length)
+        return await self._server.read_piece(request)
 
     async def copy(self, files: Sequence[FileRef], target: ObjectStore, print_line: PrintLine) -> None:
         """Copy the files to `target`, reporting progress."""
         total = self._copied_bytes + sum(file.size_bytes for file in files)
 
         async def bring(file: FileRef) -> None:
-            await target.put(file.key, await self.fetch(file))
+            if file.size_bytes < STREAMED_BYTES_MIN:
+                await target.put(file.key, await self.fetch(file))
+            else:
+                reads = list_range_reads(partial(self._read, file), file.size_bytes)
+                await stream_file(self._runtime, reads, file, target)
             before, self._copied_bytes = self._copied_bytes, self._copied_bytes + file.size_bytes
             if before // PROGRESS_EVERY_BYTES != self._copied_bytes // PROGRESS_EVERY_BYTES:
                 print_line(f"{self._copied_bytes // MIB} of {total // MIB} MiB")
 
         share_bytes = int(HELD_MEMORY_SHARE * self._runtime.memory.limit_bytes) or HELD_BYTES_MAX
-        await TransferWindow(bytes_max=min(HELD_BYTES_MAX, share_bytes)).map(bring, files, lambda file: file.size_bytes)
+        window = TransferWindow(bytes_max=min(HELD_BYTES_MAX, share_bytes))
+        await window.map(bring, files, lambda file: min(file.size_bytes, 2 * STREAMED_BYTES_MIN))

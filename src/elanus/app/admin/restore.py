@@ -160,7 +160,7 @@ class _Upload:
         self._staging = TransferWindow(bytes_max=SENDING_BYTES_MAX)
         """Large files send their parts in turn, so that the server joins one while the next is on its way."""
         self._files = TransferWindow()
-        """The server holds a file in memory while it joins the parts."""
+        """The server holds a file, or some parts of a large one, in memory while it joins the parts."""
         components = source_path.strip("/").split("/")
         self._directories = ["/".join(components[start:]) for start in range(len(components)) if components[start]]
         """Where the source may lie in the server's object store, whose root is not known here."""

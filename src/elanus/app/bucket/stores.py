@@ -14,7 +14,15 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.segment import FileRef
-from elanus.objects.store import CopyingStore, FileVersion, ObjectStore, list_versions, read_version
+from elanus.objects.store import (
+    CopyingStore,
+    FileVersion,
+    ObjectStore,
+    ReadChunks,
+    list_versions,
+    put_stream,
+    read_version,
+)
 from elanus.wal.object_store.log import ObjectLog
 
 CLAIM_CHECK_S: Final = 1.0
@@ -38,6 +46,9 @@ class FencedObjects:
         self.stat = bucket.stat
         self.map = bucket.map
         self.local_path = bucket.local_path
+
+    async def put_stream(self, key: str, size_bytes: int, read_chunks: ReadChunks) -> None:
+        await put_stream(self._bucket, key, size_bytes, read_chunks)
 
     async def delete(self, key: str) -> None:
         await self._claim.confirm()

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import msgspec
 
+from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import BackupManifest
 from elanus.meta.integrity import file_fault
@@ -27,7 +29,7 @@ from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.protocols.health import CollectionCheck
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
-from elanus.objects.file_copy import copy_file
+from elanus.objects.file_copy import STREAMED_BYTES_MIN, copy_file, stream_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore, delete_all, is_key, size_of
 from elanus.objects.transfers import TransferWindow, is_local
 
@@ -99,7 +101,8 @@ class StoredFiles:
         await self._check_destination(request.restore_id, file.key)
         there = await self._objects.stat(file.key)
         if there is None or there.size_bytes != file.size_bytes:
-            await self._put(request)
+            is_streamed = file.size_bytes >= STREAMED_BYTES_MIN and not request.data
+            await (self._put_stream(request) if is_streamed else self._put(request))
         await delete_all(self._objects, request.parts)
 
     async def copy_file(self, request: FileCopy) -> bool:
@@ -118,6 +121,20 @@ class StoredFiles:
         collection_ids = await self._coordinator.keep_restore(restore_id)
         if paths.collection_of(key) not in collection_ids:
             raise BadParameterError(f"{key} belongs to no collection of this restore")
+
+    async def _put_stream(self, request: NewFile) -> None:
+        file = request.file
+
+        async def read(part: str) -> bytes:
+            await self._coordinator.keep_restore(request.restore_id)
+            return await self._objects.get_range(part, 0, file.size_bytes)
+
+        try:
+            await stream_file(self._runtime, [partial(read, part) for part in request.parts], file, self._objects)
+        except ObjectNotFoundError as error:
+            raise BadParameterError(f"{file.key}: send its parts again: {error.message}") from error
+        except CorruptedError as error:
+            raise BadParameterError(f"{file.key}: the uploaded bytes do not match its size and checksum") from error
 
     async def _put(self, request: NewFile) -> None:
         file, objects = request.file, self._objects

@@ -284,7 +284,7 @@ def _bytes_of(array: npt.NDArray[Any]) -> memoryview:
 def _encode_single_column(name: str, array: pa.Array) -> Sequence[memoryview]:
     arrow_schema = pa.schema([pa.field(name, array.type)], metadata={VERSION_KEY: FORMAT_VERSION.encode()})
     file = _Parts()
-    with pa.ipc.new_file(file, arrow_schema) as writer:
+    with pa.ipc.new_file(file, arrow_schema, options=pa.ipc.IpcWriteOptions(allow_64bit=True)) as writer:
         writer.write_batch(pa.RecordBatch.from_arrays([array], schema=arrow_schema))
     return file.parts
 

@@ -1,8 +1,8 @@
 """Decides whether a query node's vectors and indexes fit into the page cache, and keeps its graphs there if not.
 
 The page cache gets the memory that the processes of the machine or the cgroup do not hold. That amount changes with
-every index build, so a node uses its lowest recent measurement. To avoid flapping, it takes the files to fit again only
-once they are well below the size at which they stopped fitting.
+every index build, so a node uses its lowest recent measurement. To avoid flapping, files that have stopped fitting
+count as fitting again only once they are well below that size, or after `REMEMBERED_CHECKS` further measurements.
 
 The operating system evicts the pages that were used least recently, and a walk uses few. So while the files do not
 fit, the node periodically touches the links and quantized vectors of its graphs. Whatever else streams through the page
@@ -35,7 +35,7 @@ FULL_SHARE: Final = 0.9
 """The fraction of the page cache that vectors and indexes may fill. Libraries, scalar fields and the WAL need the rest.
 """
 RETURN_SHARE: Final = 0.75
-"""The fraction of the page cache below which vectors and indexes must shrink to count as fitting into memory again."""
+"""The fraction of the page cache below which vectors and indexes must shrink to count as fitting again at once."""
 SMALL_SHARE: Final = 0.1
 """The fraction of the page cache that the smallest collections keep for themselves."""
 CHECK_S: Final = 2.0
@@ -126,7 +126,8 @@ class ResidencyMonitor:
     def _decide(self) -> None:
         disk_cache_bytes = self._disk_cache_bytes()
         room_bytes = min((self._runtime.thresholds.resident_vector_bytes_max, *self._page_cache_sizes))
-        share = RETURN_SHARE if self.residency is Residency.DISK else FULL_SHARE
+        has_just_left = self.residency is Residency.DISK and len(self._page_cache_sizes) < REMEMBERED_CHECKS
+        share = RETURN_SHARE if has_just_left else FULL_SHARE
         residency = Residency.MEMORY
         if min(self._searched_bytes, disk_cache_bytes) > share * room_bytes:
             residency = Residency.DISK
@@ -135,10 +136,18 @@ class ResidencyMonitor:
         small_ids = frozenset[int]()
         if residency is Residency.DISK:
             small_ids = self._find_smallest(SMALL_SHARE * room_bytes)
+            if self.residency is not Residency.DISK:
+                self._restart_measurements()
         if (residency, small_ids) != (self.residency, self.small_collection_ids):
             self.residency = residency
             self.small_collection_ids = small_ids
             self._on_change()
+
+    def _restart_measurements(self) -> None:
+        """Forget all measurements but the smallest and the latest, so that their number tells the time since now."""
+        sizes = self._page_cache_sizes
+        if sizes:
+            self._page_cache_sizes = deque((min(sizes), sizes[-1]), REMEMBERED_CHECKS)
 
     def _find_smallest(self, bytes_max: float) -> frozenset[int]:
         """Return the ids of the smallest collections whose vectors and indexes take up to `bytes_max` together."""

@@ -10,6 +10,7 @@ file and copies no vectors. The whole-file checksum is stored in the manifest.
 
 from __future__ import annotations
 
+import ctypes
 import math
 import struct
 import zlib
@@ -98,6 +99,10 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
     """For several values of k, how many candidates to rescore after a graph search on 2-bit quantized vectors."""
     avoids_crowding: bool = False
     """Whether it is known that no link of the graph was chosen on a crowded SQ8 code (`graphs.sq8_fitness`)."""
+    walk_effort: float = 1.0
+    """The factor on the first `ef` and the slack of a walk by `slacks`; see `graphs.slack.effort_for_size`."""
+    ef_factor: int = 1
+    """The factor on an `ef` that a search sets. It is 2 for a joined segment, whose rows were in four graphs."""
 
 
 class Sectioned(Protocol):
@@ -119,6 +124,30 @@ def write(index: FaissIndex, trailer: Trailer) -> Sequence[memoryview]:
     return write_parts(
         _serialize_in_chunks(faiss.write_index_binary if is_binary else faiss.write_index, index), trailer
     )
+
+
+def serialize_viewing_codes(graph: FaissGraph, owner: object) -> list[memoryview]:
+    """Return faiss's bytes of a graph over scalar codes. They end with the codes, which are viewed, not copied.
+
+    The view keeps `owner` alive, which must own the codes.
+    """
+    faiss = library()
+    codes = faiss.downcast_index(graph.storage).codes
+    view: Any = (ctypes.c_uint8 * codes.size()).from_address(int(codes.data()))
+    view.owner = owner
+    sizes: list[int] = []
+    faiss.write_index(graph, faiss.PyCallbackIOWriter(lambda chunk: sizes.append(len(chunk))))
+    head: list[memoryview] = []
+    left_bytes = sum(sizes) - codes.size()
+
+    def take(chunk: bytes) -> None:
+        nonlocal left_bytes
+        if left_bytes > 0:
+            head.append(memoryview(chunk[:left_bytes]))
+        left_bytes -= len(chunk)
+
+    faiss.write_index(graph, faiss.PyCallbackIOWriter(take))
+    return [*head, np.frombuffer(view, np.uint8).data]
 
 
 def write_graph_with_vectors(graph: FaissGraph, vectors: Floats, trailer: Trailer) -> Sequence[memoryview]:

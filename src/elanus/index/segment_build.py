@@ -19,7 +19,7 @@ from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import Bools, ResolvedIndex
 from elanus.index.errors import as_build_error
 from elanus.index.file import read_trailer
-from elanus.index.graphs.cold_graph import append_codes, build_cold_codes, stored_code_bytes
+from elanus.index.graphs.cold_graph import append_serialized_codes, build_cold_codes, stored_code_bytes
 from elanus.index.graphs.column_graph import COLUMN_GRAPH_VERSION, build_column_graph, gets_column_graph
 from elanus.index.graphs.hnsw import Hnsw
 from elanus.index.graphs.walk_codes import WALK_CODES, find_walked_ranges
@@ -63,6 +63,8 @@ def build_for_segment(
     threads = LONG_WORK.limit_threads(threads)
     is_column_graph = allows_column_graph and gets_column_graph(resolved, vectors, non_null)
     cold_codes = build_cold_codes(replace(resolved, index_type=Hnsw.name) if is_column_graph else resolved, vectors)
+    serialized_codes = None if cold_codes is None else cold_codes.serialize()
+    del cold_codes  # Its copies are gone before the graph's peak.
     if is_column_graph:
         with as_build_error(resolved.index_type):
             parts = build_column_graph(resolved, vectors, threads, non_null)
@@ -70,8 +72,8 @@ def build_for_segment(
         has_column = data_type is DataType.FLOAT_VECTOR and non_null is None
         parts = registry.build(replace(resolved, has_column=has_column), vectors, threads, non_null)
     code_bytes = 0
-    if cold_codes is not None:
-        parts = append_codes(parts, cold_codes)
+    if serialized_codes is not None:
+        parts = append_serialized_codes(parts, *serialized_codes)
         code_bytes = stored_code_bytes(Hnsw.name, parts)
     if is_column_graph:
         return BuiltIndex(list(parts), COLUMN_GRAPH_VERSION, code_bytes, *_measure_walk(parts))

@@ -15,7 +15,7 @@ import numpy as np
 
 from elanus.base.cache_miss import FileBlocks
 from elanus.base.limits import MIB
-from elanus.index.contract import ResolvedIndex, VectorIndex
+from elanus.index.contract import Bytes, Floats, ResolvedIndex, VectorIndex
 from elanus.index.file import ALIGNMENT, append_array, read_array, read_trailer
 from elanus.index.graphs.hnsw import HnswIndex
 from elanus.index.graphs.walk_codes import COLD_CODES, WALK_CODES, find_walked_ranges
@@ -51,7 +51,11 @@ def append_codes(file: Sequence[memoryview], codes: TwoBitCodes) -> Sequence[mem
 
     Their quantizer and error margin come last, so that they are fetched together with the metadata at the file's end.
     """
-    packed, calibration = codes.serialize()
+    return append_serialized_codes(file, *codes.serialize())
+
+
+def append_serialized_codes(file: Sequence[memoryview], packed: Bytes, calibration: Floats) -> Sequence[memoryview]:
+    """Like `append_codes`, for the result of `TwoBitCodes.serialize`."""
     file = append_array(file, COLD_CODES, packed, read_trailer(file[-1]))
     return append_array(file, _CALIBRATION, calibration, read_trailer(file[-1]))
 

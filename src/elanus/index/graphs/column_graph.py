@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from elanus.index.contract import Bools, Floats, ResolvedIndex, Rows
 from elanus.index.declaration import FLOAT_METRICS
-from elanus.index.file import Section, Trailer, append_array, read_trailer, write, write_parts
+from elanus.index.file import Section, Trailer, append_array, read_trailer, serialize_viewing_codes, write_parts
 from elanus.index.graphs.checked_rows import checksum_rows
 from elanus.index.graphs.hnsw import (
     BYTES,
@@ -86,14 +86,14 @@ def build_column_graph(
         vectors = take_non_null(vectors, np.flatnonzero(non_null))
     params = {name: value for name, value in resolved.params.items() if name != "code"}
     linked = Hnsw().link(replace(resolved, params=params), vectors, threads)
-    graph = linked.graph
+    graph = code_owner = linked.graph
     trailer = linked.trailer
     copies = linked.copies
     with threads_set(threads):
         codes, trailer = _encode_two_bits(linked)
         if TRAVERSAL_CODES not in trailer.params:  # faiss reads no graph without codes.
-            sq8_codes = scalar_codes(linked.values, graph.metric_type, BYTES)
-            graph = with_storage(graph, sq8_codes, trailer)
+            code_owner = scalar_codes(linked.values, graph.metric_type, BYTES)
+            graph = with_storage(graph, code_owner, trailer)
             trailer = replace(trailer, params=trailer.params | {WALKS_COLUMN: 1})
     trailer = leave_scores_to_column(trailer)
     if non_null is not None:
@@ -109,7 +109,7 @@ def build_column_graph(
         arrays[COPIES] = copies
     if codes is not None:
         arrays |= {WALK_BASIS: codes.basis, WALK_CODES: codes.rows}
-    return _serialize(graph, arrays, trailer)
+    return _append_sections(serialize_viewing_codes(graph, code_owner), arrays, trailer)
 
 
 def _encode_two_bits(linked: LinkedGraph) -> tuple[WalkCodes | None, Trailer]:
@@ -155,8 +155,7 @@ def _insert_null_rows(graph: FaissGraph, non_null: Bools) -> None:
     graph.ntotal = storage.ntotal = len(non_null)
 
 
-def _serialize(graph: FaissGraph, arrays: dict[str, np.ndarray], trailer: Trailer) -> Sequence[memoryview]:
-    body = write(graph, trailer)[:-1]
+def _append_sections(body: list[memoryview], arrays: dict[str, np.ndarray], trailer: Trailer) -> Sequence[memoryview]:
     sq8_offset = sum(part.nbytes for part in body) - trailer.row_count * trailer.dimension
     sq8_codes = Section(np.dtype(np.uint8).str, (trailer.row_count, trailer.dimension), sq8_offset)
     file = write_parts(body, replace(trailer, sections={SQ8_CODES: sq8_codes}))

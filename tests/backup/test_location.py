@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import msgspec
 import pytest
 
@@ -9,12 +11,12 @@ from elanus.app.admin.backup_coverage import Retention
 from elanus.app.admin.backup_location import BackupError, BackupLocation, find_damaged
 from elanus.base.errors import CorruptedError
 from elanus.meta.backup_manifest import backup_key, encode_backup_manifest
-from elanus.objects import paths
+from elanus.objects import file_copy, paths
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.remote import StoreRefusesError
 from elanus.testing.client import Client, rows
 from elanus.testing.harness.standalone import Options, World, play
-from tests.backup.backup_worlds import take
+from tests.backup.backup_worlds import restore_into_world, take
 
 
 async def filled(world: World) -> Client:
@@ -22,6 +24,27 @@ async def filled(world: World) -> Client:
     await client.create(shard_count=2)
     await client.insert(rows(range(20)))
     return client
+
+
+def test_large_files_are_streamed_in_both_directions(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("app.admin.backup", "nodes.proxy.backups"):
+        monkeypatch.setattr(f"elanus.{module}.STREAMED_BYTES_MIN", 1000)
+    for name in ("objects.file_copy.RANGE_BYTES", "objects.transfers.RANGE_BYTES", "app.admin.restore.CHUNK_BYTES_MAX"):
+        monkeypatch.setattr(f"elanus.{name}", 100)
+
+    async def scenario(world: World) -> None:
+        client, store = await filled(world), MemoryObjectStore()
+        with mock.patch.object(file_copy, "put_stream", side_effect=file_copy.put_stream) as put_stream:
+            files = (await take(world, store)).moment.files.values()
+            assert put_stream.call_count == sum(file.size_bytes >= 1000 for file in files) > 0
+            put_stream.reset_mock()
+            await restore_into_world(world, store, {client.name: "restored"})
+            assert put_stream.called
+        restored = Client(world, "restored")
+        await restored.load()
+        assert await restored.rows() == await client.rows()
+
+    play(scenario, Options())
 
 
 def test_cut_and_altered_files_are_copied_again() -> None:

@@ -105,8 +105,8 @@ def test_the_node_counts_its_indexes_warns_and_does_not_flap(page_cache: dict[st
             (needed_bytes, 5, Residency.DISK, 0),
             (GIB, 5, Residency.DISK, 0),
             (index.walked_bytes, 5, Residency.DISK, 1),
-            (1.2 * needed_bytes, 2 * REMEMBERED_S, Residency.DISK, 0),
-            (1.5 * needed_bytes, 2 * REMEMBERED_S, Residency.MEMORY, 0),
+            (1.05 * needed_bytes, 2 * REMEMBERED_S, Residency.DISK, 0),
+            (1.2 * needed_bytes, 2 * REMEMBERED_S, Residency.MEMORY, 0),
             (0, 5, Residency.DISK, 1),
         ):
             page_cache["bytes"] = size_bytes
@@ -116,6 +116,23 @@ def test_the_node_counts_its_indexes_warns_and_does_not_flap(page_cache: dict[st
         await client.release()
         await world.sleep(5)
         assert (monitor.residency, monitor.warn_of_graphs()) == (Residency.MEMORY, [])
+
+    play(scenario)
+
+
+def test_files_that_fit_again_after_a_merge_return_to_memory(page_cache: dict[str, float]) -> None:
+    async def scenario(world: World) -> None:
+        page_cache["bytes"] = GIB
+        client = await indexed(world)
+        entry, monitor = await segment_of(world, client), monitor_of(world)
+        page_cache["bytes"] = 1.2 * (VECTORS.nbytes + entry.indexes[0].searched_bytes)
+        await world.sleep(2 * REMEMBERED_S)
+        monitor.replace_entry(None, entry)  # An output is loaded before its input is released.
+        monitor.replace_entry(entry, None)
+        await world.sleep(REMEMBERED_S / 2)
+        assert monitor.residency is Residency.DISK
+        await world.sleep(REMEMBERED_S)
+        assert monitor.residency is Residency.MEMORY
 
     play(scenario)
 

@@ -92,6 +92,23 @@ def test_build_fails_and_stays_failed() -> None:
     run(scenario, parts=journaled)
 
 
+def test_the_build_of_a_merge_is_not_run_again() -> None:
+    async def scenario(world: World) -> None:
+        client = await flushed(world, ROW_COUNT, "IVF_FLAT")
+        await client.wait_indexed()
+        with Trap(DataNode, "build") as trap:
+            await client.insert(rows(range(ROW_COUNT, ROW_COUNT + ROW_COUNT // 2)))
+            await client.flush()
+            await trap.spring(world)
+            await trap.spring(world)
+        await world.sleep(30)
+        (failure,) = world.process.events.recent("index.build_failed")
+        assert f"{REASON} the build of index" in str(failure.fields) and "for a merge of" in str(failure.fields)
+        assert await client.segment_count() == 1
+
+    run(scenario, parts=journaled)
+
+
 def test_compaction_is_not_run_again() -> None:
     async def scenario(world: World) -> None:
         with Trap(DataNode, "compact") as trap:

@@ -27,6 +27,8 @@ class Config:
     thresholds: Thresholds
     has_function: bool = False
     """Whether a BM25 function reads several fields."""
+    has_joins: bool = False
+    """Whether every tenth step is a join; see `joins.with_joins`."""
 
     @property
     def has_automatic_keys(self) -> bool:

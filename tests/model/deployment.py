@@ -14,9 +14,10 @@ import psutil
 from pymilvus import MilvusClient
 
 import elanus
+from elanus.base.thresholds import VARIABLE
 from elanus.testing.thresholds import as_environment
 from tests.model.config import Config
-from tests.support import servers, services, small_blocks
+from tests.support import held_joins, servers, services, small_blocks
 
 WAIT_S_MAX = 240.0
 SMALL_BLOCKS = (sys.executable, "-m", small_blocks.__name__)
@@ -30,6 +31,10 @@ class Deployment:
         self.location = ""
         self.client: Any = None
         self.clients: list[Any] = []
+        self.join_gate = home / "gate"
+        """With `has_joins`, no join is committed while this file exists."""
+        self.release: Path | None = None
+        """The source of an earlier release, which then serves instead."""
         self._config = config
         self._token = "root:Milvus" if config.settings.get("access.enabled") == "true" else ""
         self._running = ExitStack()
@@ -65,6 +70,15 @@ class Deployment:
             return f"http://{self._server.enter_context(servers.cluster(directory, *flags))}"
         if self._config.deployment == "bucket":
             server = self._serve_bucket(directory, flags)
+        elif self.release is not None:
+            with patch.dict(os.environ, {"PYTHONPATH": str(self.release.parent), VARIABLE: ""}):
+                server = servers.LocalServer(directory, "--processes", "1", spawn=True)
+        elif self._config.has_joins:
+            with (
+                patch.dict(os.environ, {held_joins.VARIABLE: str(self.join_gate)}),
+                patch.object(servers, "ELANUS", (sys.executable, "-m", held_joins.__name__)),
+            ):
+                server = servers.LocalServer(directory, "--processes", "1", *flags, spawn=True)
         else:
             server = servers.LocalServer(directory, "--processes", processes, *flags, spawn=processes != "1")
         self._server.callback(_kill, server)

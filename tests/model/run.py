@@ -8,7 +8,7 @@ import tempfile
 from dataclasses import replace
 from pathlib import Path
 
-from tests.model import operations
+from tests.model import joins, operations
 from tests.model.config import Config, choose_config
 from tests.model.deployment import Deployment
 from tests.model.reads import check_reads
@@ -21,6 +21,8 @@ def run_model(home: Path, seed: int, step_count: int, config: Config) -> None:
     deployment = Deployment(home, config)
     session = Session(seed, config, deployment)
     steps = session.rng.choices(list(operations.WEIGHTS), list(operations.WEIGHTS.values()), k=step_count)
+    if config.has_joins:
+        steps[::10] = [joins.join] * len(steps[::10])
     try:
         deployment.start()
         session.create_collection()
@@ -53,6 +55,8 @@ def main() -> None:
     for name, value in args.config:
         is_text = isinstance(getattr(config, name), str)
         config = replace(config, **{name: value if is_text else ast.literal_eval(value)})
+    if config.has_joins:
+        config = joins.with_joins(config)
     config = replace(
         config, settings=config.settings | dict(args.set), properties=config.properties | dict(args.property)
     )

@@ -2,14 +2,20 @@
 
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from elanus.base.thresholds import Thresholds
 from elanus.index.scalars.default_indexes import ROWS_MIN
+from tests.model import joins, operations
 from tests.model.config import choose_config
+from tests.model.deployment import Deployment
+from tests.model.reads import check_reads
 from tests.model.run import run_model
+from tests.model.session import NAME, Session
 from tests.model.state import State
+from tests.support.releases import COMMIT_0_8, previous_release
 
 pytest.importorskip("pymilvus", minversion="3")
 pytestmark = [pytest.mark.extended, pytest.mark.apart]
@@ -61,6 +67,42 @@ def test_interim_graphs_agree_with_the_model(tmp_path: Path, seed: int) -> None:
     thresholds = Thresholds(linked_rows_min=16, interim_walk_cost_factor=0.0)
     config = replace(choose_config(seed), index_type="AUTOINDEX", thresholds=thresholds, settings={}, row_count=200)
     run_model(tmp_path, seed, 20, config)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(20))
+def test_joins_agree_with_the_model(tmp_path: Path, seed: int) -> None:
+    run_model(tmp_path, seed, 21, joins.with_joins(choose_config(seed)))
+
+
+def test_a_release_without_joins_reads_a_joined_store_and_erases_from_it(tmp_path: Path) -> None:
+    config = joins.with_joins(choose_config(0))
+    deployment = Deployment(tmp_path, config)
+    session = Session(0, config, deployment)
+
+    def find_largest_segment() -> Any:
+        return max(session.client.list_persistent_segments(NAME), key=lambda segment: segment.num_rows)
+
+    try:
+        deployment.start()
+        session.create_collection()
+        assert joins.join(session, joins.TOLERATED) == "completed"
+        check_reads(session)
+        operations.restore(session)
+        joined = find_largest_segment()
+        assert joined.num_rows > 3 * joins.FULL_ROWS
+        deployment.stop()
+        deployment.release = previous_release(tmp_path / "release", commit=COMMIT_0_8)
+        deployment.start()
+        check_reads(session)
+        erased = session.state.rows[:1]
+        session.client.delete(NAME, [erased[0]["id"]], **session.acting_as())
+        session.state = session.state.delete(erased)
+        operations.erase(session)
+        check_reads(session)
+        assert 3 * joins.FULL_ROWS < find_largest_segment().num_rows < joined.num_rows
+    finally:
+        deployment.close()
 
 
 def test_a_function_of_several_fields_agrees_with_the_joined_text(tmp_path: Path) -> None:

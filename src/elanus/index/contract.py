@@ -173,6 +173,11 @@ class ResolvedIndex(msgspec.Struct, frozen=True):
 
     The older index may hold rows that have been erased since.
     """
+    walk_effort: float = 1.0
+    ef_factor: int = 1
+    """For the fields of these names in a graph's `Trailer`."""
+    may_copy_vectors: bool = True
+    """If not, the build of a graph that cannot be linked on SQ8 codes raises `VectorCopyNeededError`."""
 
 
 class VectorIndex(Protocol):

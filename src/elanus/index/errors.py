@@ -28,6 +28,10 @@ class IndexBuildError(ElanusError):
     action = Action.FIX_REQUEST
 
 
+class VectorCopyNeededError(IndexBuildError):
+    """SQ8 codes rank these vectors badly, so the graph needs a second copy of them, for which no memory is reserved."""
+
+
 class IndexPluginError(ElanusError):
     """A plug-in's index failed to load or to search, or broke its contract. A retry would fail too."""
 

@@ -1,4 +1,4 @@
-"""The jobs that clients ask for, as `elanus jobs` lists and cancels them."""
+"""The jobs that clients ask for, and joins, as `elanus jobs` lists and cancels them."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ class JobKind(StrEnum):
     EXPORT = "export"
     ERASURE = "erasure"
     COMPACTION = "manual_compaction"
+    JOIN = "join"
 
 
 class JobState(StrEnum):

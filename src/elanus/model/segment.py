@@ -215,6 +215,9 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     format_version: int = 1
     """That of the scalar file, or 4 if the segment's full-text indexes are to have compressed postings."""
     staged_at: int = 0
+    is_joined: bool = False
+    """Whether the segment is beyond the usual size because of a join, not of a client's request. It only makes the
+    segment's graphs walk further, so a release that drops the field loses no data."""
 
     @property
     def deletable_after(self) -> int:

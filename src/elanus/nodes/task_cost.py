@@ -13,6 +13,8 @@ import numpy as np
 
 from elanus.base.limits import MIB
 from elanus.index.contract import ResolvedIndex
+from elanus.index.declaration import DENSE_TYPES
+from elanus.index.graphs.hnsw import Hnsw
 from elanus.index.registry import builds_in_place, streamed_build_bytes
 from elanus.index.sign_codes import SignCodes, measure_code
 from elanus.model.columns import NUMPY_DTYPES
@@ -32,6 +34,13 @@ IN_PLACE_RATIO: Final = 2
 """A build's memory per byte of vectors, if the vectors become part of the index file in place."""
 COPYING_RATIO: Final = 4
 """A build's memory per byte if the library copies the vectors, and for scalars."""
+WIDENED_RATIO: Final = 2.25
+WIDENED_DISKANN_RATIO: Final = 5
+"""A build's memory per byte of narrower vectors as float32, to which it widens them."""
+GRAPH_RATIOS: Final = (1.55, 2.2)
+NULLABLE_GRAPH_RATIOS: Final = (1.95, 3.4)
+"""An HNSW build's measured memory per byte of its vectors as float32, and per byte of its links on level 0."""
+GRAPH_ROW_BYTES: Final = 16
 VECTOR_BUILD_SCRATCH_BYTES: Final = 64 * MIB
 """Memory of a vector index build beyond what grows with its input: distance blocks of training and calibration."""
 MERGED_RATIO: Final = 1.25
@@ -74,13 +83,49 @@ def is_built_in_place(field: FieldSchema, resolved: ResolvedIndex) -> bool:
     return field.data_type is DataType.FLOAT_VECTOR and builds_in_place(resolved.index_type)
 
 
+def is_widened_in_place(field: FieldSchema, resolved: ResolvedIndex) -> bool:
+    """Return whether the build may overwrite the private array into which narrower vectors were widened."""
+    return field.data_type in DENSE_TYPES - {DataType.FLOAT_VECTOR} and builds_in_place(resolved.index_type)
+
+
 def index_build_bytes(entry: SegmentEntry, field: FieldSchema, resolved: ResolvedIndex) -> int:
     """Estimate the memory needed to build this index in this segment."""
     if resolved.index_type == SignCodes.name:  # It streams the mapped vectors.
         vector_bytes = field.dimension * np.dtype(NUMPY_DTYPES[field.vector_type]).itemsize
         return entry.vectors[field.field_id].size_bytes // vector_bytes * measure_code(field.dimension)
     needed_bytes = build_bytes(entry, field, in_place=is_built_in_place(field, resolved))
+    if resolved.index_type.startswith(Hnsw.name) and "M" in resolved.params:
+        needed_bytes = max(needed_bytes, _graph_bytes(entry, field, resolved))
+    elif field.vector_type is not DataType.FLOAT_VECTOR:
+        ratio = WIDENED_DISKANN_RATIO if resolved.index_type == "DISKANN" else WIDENED_RATIO
+        needed_bytes = max(needed_bytes, int(ratio * widened_bytes(entry, field)))
     return min(needed_bytes, streamed_build_bytes(resolved, field, entry.row_count) or needed_bytes)
+
+
+def _graph_bytes(entry: SegmentEntry, field: FieldSchema, resolved: ResolvedIndex) -> int:
+    """Estimate the peak of an HNSW build on SQ8 codes or bits. Its links outweigh short vectors."""
+    file = entry.vectors.get(field.field_id)
+    if file is None:
+        return 0
+    float_bytes = widened_bytes(entry, field)
+    vector_ratio, link_ratio = NULLABLE_GRAPH_RATIOS if field.nullable else GRAPH_RATIOS
+    if resolved.params.get("sq_type") in ("FP16", "BF16"):
+        vector_ratio = WIDENED_RATIO
+    vector_count = entry.row_count
+    if field.data_type is DataType.ARRAY_OF_VECTOR:
+        vector_count = file.size_bytes // (field.width * np.dtype(NUMPY_DTYPES[field.vector_type]).itemsize)
+        vector_ratio += 1  # It is not built in place.
+    vector_bytes = vector_ratio * float_bytes or COPYING_RATIO * file.size_bytes
+    link_bytes = 2 * int(resolved.params["M"]) * np.dtype(np.int32).itemsize
+    return int(vector_bytes + vector_count * (link_ratio * link_bytes + GRAPH_ROW_BYTES))
+
+
+def widened_bytes(entry: SegmentEntry, field: FieldSchema) -> int:
+    """Return the size of the segment's dense vectors of this field as float32, or 0 for other fields."""
+    file = entry.vectors.get(field.field_id)
+    if file is None or field.vector_type not in DENSE_TYPES:
+        return 0
+    return file.size_bytes * np.dtype(np.float32).itemsize // np.dtype(NUMPY_DTYPES[field.vector_type]).itemsize
 
 
 def merge_bytes(inputs: Iterable[SegmentEntry], output_count: int) -> int:

@@ -14,8 +14,9 @@ from elanus.index.contract import BestRows, ResolvedIndex, RowMask, VectorIndex
 from elanus.index.effort import EFFORT, scaled_params
 from elanus.index.file import FOOTER, read_trailer, write_parts
 from elanus.index.graphs.hnsw import EF_MIN_DEFAULT, HnswIndex
+from elanus.index.graphs.slack import effort_for_size
 from elanus.index.native import graph
-from elanus.index.native.graph import KERNEL, Widths
+from elanus.index.native.graph import KERNEL, WALK_EFFORT, Widths
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.vectors import Vectors
@@ -70,6 +71,27 @@ def test_plain_data_costs_less_than_with_one_ef() -> None:
     fixed_recall, fixed_distances = search_counting(*load("plain"), {"ef": EF_MIN_DEFAULT})
     assert recall >= max(0.99, fixed_recall - 0.01)
     assert distances <= 0.85 * fixed_distances
+
+
+def test_the_effort_follows_the_size() -> None:
+    assert [effort_for_size(ratio) for ratio in (0, 0.5, 1, 4, 16)] == [1, 1, 1, 1.3, 2]
+    assert effort_for_size(64) == effort_for_size(1e6)
+
+
+@pytest.mark.parametrize("share", [1.0, 0.5])
+def test_a_stored_factor_widens_only_its_own_kind_of_walk(share: float) -> None:
+    file, data = build("plain")
+    body, trailer = file[: -FOOTER.size - FOOTER.unpack(file[-FOOTER.size :])[0]], read_trailer(file)
+    mask = RowMask.of(np.random.default_rng(1).random(ROWS) < share)
+
+    def count_distances(params: dict[str, object], **factors: float) -> float:
+        changed = write_parts([body], msgspec.structs.replace(trailer, **factors))
+        return search_counting(registry.load(memoryview(b"".join(changed))), data, params, mask)[1]
+
+    assert count_distances({}, walk_effort=1.3) == count_distances({WALK_EFFORT: 1.3}) > count_distances({})
+    assert count_distances({"ef": 32}, walk_effort=1.3) == count_distances({"ef": 32})
+    assert count_distances({"ef": 32}, ef_factor=2) == pytest.approx(count_distances({"ef": 64}), rel=0.05)
+    assert count_distances({}, ef_factor=2) == count_distances({})
 
 
 def test_near_copies_cost_other_queries_little() -> None:

@@ -107,7 +107,8 @@ async def cancel(case: Case) -> None:
 
 
 def test_every_kind_has_a_case() -> None:
-    assert {kind.kind for kind in CASES} == set(JobKind)
+    # A join has no record, and does not go on after a crash. `test_long_merges` interrupts it.
+    assert {kind.kind for kind in CASES} == set(JobKind) - {JobKind.JOIN}
     assert {job.kind for job in RequestedJob.__subclasses__() if job is not UnsureJob} == set(JobKind)
 
 

@@ -357,7 +357,7 @@ class SegmentSettings(Section, frozen=True, kw_only=True):
     ] = 600.0
     segment_bytes_max: Annotated[
         int,
-        Meta(ge=64 * KIB, le=64 * GIB, description="Maximum size of a segment produced by compaction."),
+        Meta(ge=64 * KIB, le=64 * GIB, description="Maximum size of a merged segment. A join combines four such."),
     ] = 1 * GIB
     loaded_bytes_max: Annotated[
         int,
@@ -385,6 +385,13 @@ class CompactionSettings(Section, frozen=True, kw_only=True):
     """Background compaction, which merges small segments and applies deletes."""
 
     enabled: Annotated[bool, Meta(description="Whether compaction runs automatically.")] = True
+    joins: Annotated[
+        bool | None,
+        Meta(
+            description="Whether four full segments of a searched collection are joined into one. Unset: only if "
+            "`segment.segment_bytes_max` has its default."
+        ),
+    ] = None
     segment_count_min: Annotated[
         int,
         Meta(ge=2, le=1024, description="Number of small segments in a partition that triggers a merge."),
@@ -619,6 +626,13 @@ class Settings(Section, frozen=True, kw_only=True):
     monitoring: MonitoringSettings = MonitoringSettings()
     cluster: ClusterSettings = ClusterSettings()
     embedded: EmbeddedSettings = EmbeddedSettings()
+
+    @property
+    def joins_segments(self) -> bool:
+        """Whether full segments are joined. An operator who has chosen a segment size has to ask for that."""
+        if self.compaction.joins is None:
+            return self.segment.segment_bytes_max == SegmentSettings().segment_bytes_max
+        return self.compaction.joins
 
 
 class Setting(msgspec.Struct, frozen=True):
@@ -889,6 +903,8 @@ def _describe_field(name: str, field: msgspec.structs.FieldInfo) -> Setting:
         schema |= info.extra_json_schema or {}
     if "enum" in schema:
         kind, bounds = "one of " + ", ".join(schema["enum"]), ""
+    elif field.default is None:
+        kind, bounds = "true or false", ""
     elif "anyOf" in schema:
         kind, bounds = "text or table", ""
     else:

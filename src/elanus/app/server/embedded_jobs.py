@@ -2,7 +2,8 @@
 
 It flushes the shards that are slow to replay, and waits for index builds, compactions and clients' jobs, which run on
 low-priority threads. It also does what the erasure deadline has made due, and deletes replaced files, since no timer
-fires in so short a life. What it leaves undone starts again with the next helper.
+fires in so short a life. What it leaves undone starts again with the next helper. A join is
+abandoned.
 """
 
 from __future__ import annotations
@@ -34,6 +35,15 @@ _AWAITED_JOBS: Final = ("index", "compaction")
 
 async def finish_jobs(roles: AllRoles) -> None:
     """Flush what is worth it, and return once no job is left or none progresses. Cancelling this stops no job."""
+    background = roles.coordinator.leader.background
+    background.is_exiting = True
+    try:
+        await _await_jobs(roles)
+    finally:
+        background.is_exiting = False
+
+
+async def _await_jobs(roles: AllRoles) -> None:
     watch = ProgressWatch()
     while True:
         flushing = await _flushing_shards(roles)

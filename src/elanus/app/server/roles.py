@@ -335,6 +335,7 @@ class Roles:
             merge_count_min=compaction.segment_count_min,
             deleted_ratio_min=compaction.deleted_ratio_min,
             erasure_deadline_s=settings.erasure.deadline_s,
+            joins=settings.joins_segments,
         )
         scrub = ScrubLimits(settings.storage.scrub_interval_s, settings.storage.scrub_bytes_per_s)
         storage, counts = settings.quotas.limits().storage, settings.quotas.counts()

@@ -44,7 +44,7 @@ from elanus.index.calibrate import (
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, LIST_TYPES, Declaration
-from elanus.index.errors import SearchParameterError
+from elanus.index.errors import SearchParameterError, VectorCopyNeededError
 from elanus.index.file import (
     Trailer,
     append_array,
@@ -79,6 +79,7 @@ from elanus.index.native.graph import (
 )
 from elanus.index.parameters import INT32_MAX, IntegerParameter, Parameter, Setting
 from elanus.index.plans import Estimator, IndexPlanner, PlanningIndex
+from elanus.index.progress import stop_if_abandoned
 from elanus.index.scan.brute_force import best_among
 from elanus.index.scan.faiss_kernels import (
     LONG_BYTES,
@@ -345,6 +346,7 @@ class HnswIndex(KernelSearchable, PlanningIndex):
             params = self._calibrate_params(k, rank, params)
         effort = self._walk_effort(params)
         if effort and self._trailer.slacks:
+            effort *= self._trailer.walk_effort
             return max(rank or k, min(round(effort * first_ef(rank or k)), self.row_count))
         return self._ef(k, params)
 
@@ -354,6 +356,8 @@ class HnswIndex(KernelSearchable, PlanningIndex):
             return Slack()
         if rank is not None:
             effort = max(1.0, effort)
+        if self._trailer.slacks:
+            effort *= self._trailer.walk_effort
         slack = self._slacks.get(rank or k)
         if slack is None:
             slack = slack_for(self._trailer.slacks, rank or k)
@@ -425,7 +429,10 @@ class HnswIndex(KernelSearchable, PlanningIndex):
         return SEARCH_US + ef * visit_us * self._factor
 
     def _ef(self, k: int, params: SearchParams) -> int:
-        needed = self._requested_ef(params) or max(EF_MIN_DEFAULT, self._requested_ef(self.params_for(k, k, {})))
+        needed = self._requested_ef(params)
+        if WALK_EFFORT not in params:  # Otherwise the `ef` is the calibration's, not the caller's.
+            needed *= self._trailer.ef_factor
+        needed = needed or max(EF_MIN_DEFAULT, self._requested_ef(self.params_for(k, k, {})))
         return max(k, min(needed, self.row_count))  # faiss allocates memory in proportion to ef
 
     def _needed_ef(self, rank: int) -> int:
@@ -532,14 +539,19 @@ class HnswType(Declaration):
         params = self.fit_parameters(resolved.params, len(values))
         with threads_set(threads):
             uses_kernel = _is_kernel_ready_for(values)
+            stop_if_abandoned()
             sample = sample_dense(values, _plain(metric))
+            stop_if_abandoned()
             is_crowded = len(values) >= KERNEL_ROWS_MIN and would_crowd_code(values, int(params["M"]))
             build_quantizer = _choose_build_quantizer(values, sample, _plain(metric), params, is_crowded=is_crowded)
+            if build_quantizer is None and len(values) >= KERNEL_ROWS_MIN and not resolved.may_copy_vectors:
+                raise VectorCopyNeededError("SQ8 codes rank these vectors badly, so their graph would walk the vectors")
             if build_quantizer == BYTES and "code" in params:
                 params = params | {"code": BYTES}
             if metric is Metric.IP:
                 params = params | {NORM_MAX: math.sqrt(Vectors(values).largest_square)}
             trailer = Trailer(resolved.index_type, metric, len(values), values.shape[1], params, avoids_crowding=True)
+            trailer = msgspec.structs.replace(trailer, walk_effort=resolved.walk_effort, ef_factor=resolved.ef_factor)
             # By inner product, a row need not be its own nearest neighbour.
             repairs_links = is_crowded and uses_kernel and metric is not Metric.IP
             link = partial(
@@ -586,6 +598,7 @@ class HnswType(Declaration):
             graph = with_storage(graph, codes, trailer)
         elif build_quantizer == BYTES:
             trailer = msgspec.structs.replace(trailer, params=params | {TRAVERSAL_CODES: BYTES})
+        stop_if_abandoned()
         trailer = self._calibrate(graph, values, trailer, sample, copies)
         return LinkedGraph(graph, codes, copies, trailer, values, sample)
 
@@ -672,6 +685,12 @@ def leave_scores_to_column(trailer: Trailer) -> Trailer:
     efforts = tuple(msgspec.structs.replace(point, candidates=point.rank) for point in trailer.efforts)
     params = {name: value for name, value in trailer.params.items() if name != TRAVERSAL_CODES}
     return msgspec.structs.replace(trailer, params=params | {"code": BYTES}, efforts=efforts)
+
+
+def walks_codes_with_slack(trailer: Trailer) -> bool:
+    """Return whether the default search of a stored graph walks its SQ8 codes, and ends by a calibrated slack."""
+    has_codes = TRAVERSAL_CODES in trailer.params or trailer.params.get("code") == BYTES
+    return has_codes and WALKS_COLUMN not in trailer.params and bool(trailer.slacks)
 
 
 def _ladder(rank: int) -> Sequence[int]:

@@ -90,6 +90,8 @@ TYPICAL_QUANTILE: Final = 0.75
 
 It lies above the median because half of the sample queries are stored rows, which are easier than real queries.
 """
+SIZE_RATIO_MAX: Final = 64
+"""A graph that exceeds the usual size by a larger factor gets no further effort."""
 _MILLI: Final = 1000
 
 
@@ -121,6 +123,16 @@ def least_slack(rank: int) -> float:
     The slack is the share by which a row may be farther away than the last hit and still have its links followed.
     """
     return SLACK_MIN * math.pow(max(rank, RANKS[0]) / RANKS[0], SLACK_RANK_POWER)
+
+
+def effort_for_size(size_ratio: float) -> float:
+    """Return the effort at which a graph of `size_ratio` times the usual size has the recall of that many usual ones.
+
+    Each of several graphs is asked for all k hits but holds only a few of them, which hides most of its misses. The
+    curve goes through the measured efforts: 1 at the usual size, 1.3 at four times, and 2 at sixteen.
+    """
+    quadruplings = math.log(min(max(size_ratio, 1), SIZE_RATIO_MAX), 4)
+    return round(1 + 0.1 * quadruplings + 0.2 * quadruplings**2, 2)
 
 
 def slack_for(points: Sequence[SlackPoint], rank: int) -> Slack:

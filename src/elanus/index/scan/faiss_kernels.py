@@ -19,8 +19,9 @@ import numpy.typing as npt
 
 from elanus.base.limits import MIB
 from elanus.base.runtime.core_reservation import LONG_WORK
-from elanus.base.runtime.thread_pools import run_long_step
+from elanus.base.runtime.thread_pools import lower_thread_priority, run_long_step
 from elanus.index.contract import Bytes, Floats, RowMask, Rows
+from elanus.index.progress import is_low_priority, stop_if_abandoned
 from elanus.model.types import Metric
 
 T = TypeVar("T")
@@ -107,11 +108,15 @@ def run_build_step(step: Callable[[], T], vectors: Floats | Bytes) -> T:
 
     The threads and the priority of a large build are chosen again for each step, so it adapts when searches begin.
     """
+    stop_if_abandoned()
     if vectors.nbytes < LONG_BYTES:
         return step()
     threads = LONG_WORK.limit_threads(thread_limit())
+    yields = is_low_priority()
 
     def run() -> T:
+        if yields:
+            lower_thread_priority()
         initialize_thread(threads)
         return step()
 

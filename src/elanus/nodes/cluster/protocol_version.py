@@ -65,6 +65,8 @@ APPLIES_PROMPTS: Final = 8
 """From this version, every node obeys a function's `apply_prompts`, and reads its record in format version 9."""
 SIGN_CODES: Final = 8
 """From this version, the default index of a vector array holds 1-bit codes instead of a graph, in format version 9."""
+JOINS_SEGMENTS: Final = 9
+"""From this version, every node can stop a long merge, and walks the graph of a joined segment further."""
 DYNAMIC_INPUTS: Final = 9
 """From this version, every node obeys a BM25 function that reads the dynamic field, and reads its record in format
 version 10."""

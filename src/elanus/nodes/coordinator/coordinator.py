@@ -33,6 +33,7 @@ from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.enforcement.rate_limit_shares import RateLimitShares
 from elanus.nodes.coordinator.jobs.compaction_jobs import list_compactions
 from elanus.nodes.coordinator.jobs.idle_recorder import IdleRecorder
+from elanus.nodes.coordinator.jobs.joins import Joins
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols import contracts
 from elanus.nodes.protocols.facade import attach_calls
@@ -118,6 +119,8 @@ class Coordinator:
             leader.tasks.spawn(allotment.follow(), name="allotment of limits")
             await leader.start()
             leader.tasks.spawn(IdleRecorder(leader).run(), name="idle records")
+            if not leader.jobs.is_read_only:
+                Joins(leader).start()
             self.is_started = True
 
     def step_down(self) -> None:

@@ -42,7 +42,7 @@ from elanus.meta.records import (
     ShardPointer,
 )
 from elanus.meta.store import Item, Snapshot
-from elanus.model.channel import pchannel_name, pchannel_of
+from elanus.model.channel import collection_id_of, pchannel_name, pchannel_of
 from elanus.model.properties import history_ms
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
@@ -170,7 +170,7 @@ class Leader:
         self._pointer_revisions: dict[str, int] = {}
         """By key, the revision of each shard pointer that has been acted on."""
         self.collector = Collector(context, self.guard, self.channels.open_term, limits.background.erasure_deadline_s)
-        workers = TaskSlots(context, peers, self.collector.abandon)
+        workers = TaskSlots(context, peers, self._abandon_files)
         self.background = BackgroundScheduler(
             context,
             self.catalog,
@@ -354,6 +354,11 @@ class Leader:
         self._queue.add(collection_id)
         self.background.mark(collection_id)
         self.idle.note_change(collection_id)
+
+    def _abandon_files(self, vchannel: str, token: str) -> None:
+        """Have a task's files deleted now. They may be large, and no commit may follow."""
+        self.collector.abandon(vchannel, token)
+        self._queue.add(collection_id_of(vchannel))
 
     def _note_catalog_change(self, collection_id: int) -> None:
         self.idle.note_change(collection_id)

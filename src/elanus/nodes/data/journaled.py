@@ -27,17 +27,26 @@ class JournaledDataNode:
         self._crashes = crashes
 
     async def build(self, task: BuildTask) -> IndexFile:
-        subject = f"the build of index {task.definition.index_id} on segment {task.entry.segment_id}"
+        build = f"the build of index {task.definition.index_id}"
+        # A merge gives its output a new id in each attempt, so its build is counted by input.
+        kind = "long merge" if task.is_long else "merge"
+        subjects = [f"{build} for a {kind} of segment {entry.segment_id}" for entry in task.inputs]
+        subjects = subjects or [f"{build} on segment {task.entry.segment_id}"]
         try:
-            async with self._crashes.running((subject,), "drop the index and create it to try again"):
+            async with self._crashes.running(subjects, "drop the index and create it to try again"):
                 return await self._node.build(task)
         except JobCrashedError as error:
             raise IndexBuildError(error.message) from error
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         # Counted by input, since the next plan may combine the same segment with others.
-        async with self._crashes.running([f"a compaction of segment {one}" for one in task.inputs]):
+        # The deaths of a long merge do not keep erasure from rewriting its inputs.
+        kind = "long merge" if task.is_long else "compaction"
+        async with self._crashes.running([f"a {kind} of segment {one}" for one in task.inputs]):
             return await self._node.compact(task)
+
+    async def stop_task(self, token: str) -> None:
+        await self._node.stop_task(token)
 
     async def verify_terms(self, task: VerifyTermsTask) -> tuple[int, ...]:
         async with self._crashes.running([f"the verification of the terms of segment {task.entry.segment_id}"]):

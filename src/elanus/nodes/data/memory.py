@@ -1,13 +1,14 @@
 """Admits a data node's tasks to the memory budget. A task that does not fit now is deferred.
 
 The first index of a segment is *urgent*, and so is the resolution of deletes. The other tasks leave room for those,
-unless one needs it alone, and the large ones among them are admitted in order, so that none starves.
+unless one needs it alone, and the large ones among them are admitted in order, so that none starves. No task
+queues behind a long merge, or leaves room for one.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from math import inf
@@ -48,7 +49,11 @@ class _WaitingTask:
 class TaskMemory:
     """Reserves memory for index builds, compactions and imports."""
 
-    def __init__(self, clock: Clock, budget: MemoryBudget, *, events: Events = QUIET) -> None:
+    def __init__(
+        self, clock: Clock, budget: MemoryBudget, *, events: Events = QUIET, on_wait: Callable[[], None] = lambda: None
+    ) -> None:
+        """`on_wait` is called whenever a task finds that it does not fit."""
+        self._on_wait = on_wait
         self._clock = clock
         self._events = events
         self._waiting: list[_WaitingTask] = []
@@ -56,14 +61,20 @@ class TaskMemory:
         self._budget = budget
         self._running = 0
         self._deferrable = 0
-        """The running tasks that are not urgent."""
+        """The running tasks that are neither urgent nor long."""
         self._large_turn = asyncio.Lock()
         self._cached_free_bytes, self._free_seen_s = 0, -inf
         """The most memory that was free while the last refused task waited, and when it was refused."""
 
     @asynccontextmanager
     async def reserve(
-        self, consumer: Consumer, size_bytes: int, scratch_bytes: int = 0, *, is_urgent: bool = False
+        self,
+        consumer: Consumer,
+        size_bytes: int,
+        scratch_bytes: int = 0,
+        *,
+        is_urgent: bool = False,
+        is_long: bool = False,
     ) -> AsyncIterator[None]:
         """Wait until a task fits, and hold its memory during the block. Raises TooLargeError if a large task cannot
         expect to fit; the coordinator then splits it. `scratch_bytes` is needed on top, however the task is split."""
@@ -73,10 +84,11 @@ class TaskMemory:
         size_bytes += min(scratch_bytes, int(SCRATCH_SHARE_MAX * budget.limit_bytes))
         if 0 < usable_bytes < size_bytes:
             raise self._refusal(size_bytes)
+        is_ordinary = not is_urgent and not is_long
         with self._list_as_waiting(_WaitingTask(consumer, size_bytes, self._clock.monotonic_s())):
-            async with self._large_turn if is_large and not is_urgent else nullcontext():
+            async with self._large_turn if is_large and is_ordinary else nullcontext():
                 await self._wait_for_room(size_bytes, is_large=is_large, is_urgent=is_urgent)
-        deferrable = 0 if is_urgent else 1
+        deferrable = int(is_ordinary)
         self._running += 1
         self._deferrable += deferrable
         try:
@@ -112,6 +124,7 @@ class TaskMemory:
     async def _wait_for_room(self, size_bytes: int, *, is_large: bool, is_urgent: bool) -> None:
         waited_s, free_bytes = 0.0, 0
         while not self._budget.free_space(size_bytes, self._usable_share(is_urgent=is_urgent)):
+            self._on_wait()
             now_s, free_bytes = self._clock.monotonic_s(), max(free_bytes, self._free_bytes())
             if waited_s - POLL_S < REPORTED_WAIT_S <= waited_s:
                 self._events.warning("job.waits_for_memory", needed_bytes=size_bytes, free_bytes=self._free_bytes())

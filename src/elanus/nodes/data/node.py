@@ -8,9 +8,10 @@ background pool, and only when they fit in memory (`memory.py`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -27,6 +28,8 @@ from elanus.index.autoindex import prefer_sign_codes
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import BaseIndex, Bytes, Effort, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
+from elanus.index.errors import VectorCopyNeededError
+from elanus.index.graphs.slack import effort_for_size
 from elanus.index.inverted_index.text_builds import (
     InputPostings,
     build_compressed_postings,
@@ -60,6 +63,7 @@ from elanus.nodes.data.deletes import resolve_deletes
 from elanus.nodes.data.freeing import free_gradually
 from elanus.nodes.data.imported_keys import check_keys, count_batch_keys
 from elanus.nodes.data.imports import Importer
+from elanus.nodes.data.long_tasks import LongTasks
 from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.split_output import Share, shares_of
 from elanus.nodes.data.stored_terms import VERIFY_BYTES, find_stale_fields, merged_fingerprints
@@ -79,13 +83,17 @@ from elanus.nodes.task_cost import (
     build_bytes,
     index_build_bytes,
     is_built_in_place,
+    is_widened_in_place,
     merge_bytes,
     output_row_bytes,
     resolve_bytes,
+    widened_bytes,
 )
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_private_copy, write_file, write_mappable
+from elanus.objects.sparse_copy import is_block_cache
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
+from elanus.objects.transfers import is_local
 from elanus.rows.structs import counting_subfield
 from elanus.segment.formats.files import ScalarFile, open_vectors
 from elanus.segment.formats.storage import SegmentDestination, fold_deletes, open_segment, read_texts, write_segment
@@ -94,7 +102,13 @@ from elanus.segment.merge import OrderedRows, merged_rows
 from elanus.segment.reader import missing_column
 from elanus.segment.sealed import SealedSegment
 
+T = TypeVar("T")
+
 CALIBRATIONS_MAX: Final = 256
+JOINED_SIZE_RATIO_MIN: Final = 4
+"""A joined graph has to match the recall of four, even if they were little more than half full."""
+JOINED_EF_FACTOR: Final = 2
+"""What that takes of a search that sets `ef`."""
 
 
 class DataNode:
@@ -112,7 +126,10 @@ class DataNode:
         self._services = services or Services(runtime)
         self._objects = objects
         self._threads = threads
-        self._memory = TaskMemory(runtime.clock, runtime.memory, events=self._services.events)
+        self._long_tasks = LongTasks(runtime.tasks)
+        self._memory = TaskMemory(
+            runtime.clock, runtime.memory, events=self._services.events, on_wait=self._long_tasks.stop_joins
+        )
         self.warn_of_memory = self._memory.list_warnings
         self.importer = Importer(runtime, objects, self._services, self._memory, threads)
         self._builds: dict[BuildProgress, BuildTask] = {}
@@ -128,14 +145,46 @@ class DataNode:
         return rows
 
     async def build(self, task: BuildTask) -> IndexFile:
-        progress = BuildProgress()
+        return await self._run(task, self._build_with_progress(task))
+
+    async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
+        return await self._run(task, self._compact(task))
+
+    async def stop_task(self, token: str) -> None:
+        await self._long_tasks.stop(token)
+
+    async def _run(self, task: BuildTask | CompactTask, steps: Coroutine[Any, Any, T]) -> T:
+        if task.is_long:
+            return await self._long_tasks.run(task.token, steps, is_join=task.is_join)
+        return await steps
+
+    def _writing(self, token: str) -> AbstractContextManager[None]:
+        """Return the context in which a task writes files. An upload may be cancelled, but no write to a disk."""
+        return self._long_tasks.delaying_stop(token) if is_local(self._objects) else nullcontext()
+
+    def _count_downloads(self, files: Iterable[FileRef]) -> int:
+        """Return the memory that mapping these files takes: none, unless they are remote and there is no cache."""
+        is_mapped = is_local(self._objects) or is_block_cache(self._objects)
+        return 0 if is_mapped else sum(file.size_bytes for file in files)
+
+    async def _build_with_progress(self, task: BuildTask) -> IndexFile:
+        """Build an index. One that turns out to need a copy of its vectors reserves that too, and starts again."""
+        progress = BuildProgress(is_low_priority=task.is_long)
         self._builds[progress] = task
+        is_unlimited = not self._runtime.memory.limit_bytes
         try:
-            return await self._build(task, progress)
+            try:
+                return await self._build(task, progress, may_copy_vectors=is_unlimited and not task.is_join)
+            except VectorCopyNeededError:
+                if task.is_join:  # Its searches would be slower than those of the inputs.
+                    raise
+            await self._free([])
+            return await self._build(task, progress, may_copy_vectors=True)
         finally:
+            progress.is_abandoned = True
             del self._builds[progress]
 
-    async def _build(self, task: BuildTask, progress: BuildProgress) -> IndexFile:
+    async def _build(self, task: BuildTask, progress: BuildProgress, *, may_copy_vectors: bool) -> IndexFile:
         field = task.schema.field_by_id(task.definition.field_id)
         check(field is not None, f"no field {task.definition.field_id}")
         assert field is not None
@@ -144,8 +193,15 @@ class DataNode:
         if gets_compressed_postings(task.entry, task.definition):
             return await self._build_postings(task, field, resolved)
         needed_bytes = index_build_bytes(task.entry, field, resolved)
-        scratch = VECTOR_BUILD_SCRATCH_BYTES if field.data_type.is_vector else 0
-        async with self._memory.reserve(Consumer.BUILDS, needed_bytes, scratch, is_urgent=not task.inputs):
+        scratch = 0
+        if field.data_type.is_vector:
+            scratch = VECTOR_BUILD_SCRATCH_BYTES
+            resolved = _adapt_to_size(replace(resolved, may_copy_vectors=may_copy_vectors), task)
+            if may_copy_vectors:
+                needed_bytes += widened_bytes(task.entry, field)
+            if task.size_ratio > 1:
+                needed_bytes += self._count_downloads(_list_mapped_files(task, field, resolved))
+        async with self._reserve_build(task, needed_bytes, scratch):
             if field.data_type.is_vector:
                 built = await self._build_vector_index(task, field, resolved, progress)
             else:
@@ -166,9 +222,17 @@ class DataNode:
                 walked_bytes=built.walked_bytes,
             )
             write = write_mappable if has_blocks(index) else write_file
-            ref = await write(self._runtime, self._objects, key, list(built.parts))
+            with self._writing(task.token):
+                ref = await write(self._runtime, self._objects, key, list(built.parts))
             await self._free(built.parts)
         return replace(index, file=ref)
+
+    def _reserve_build(
+        self, task: BuildTask, size_bytes: int, scratch_bytes: int = 0
+    ) -> AbstractAsyncContextManager[None]:
+        return self._memory.reserve(
+            Consumer.BUILDS, size_bytes, scratch_bytes, is_urgent=not task.inputs, is_long=task.is_long
+        )
 
     async def _build_postings(self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> IndexFile:
         """Build the compressed postings of a BM25 index, of a match index, or of both."""
@@ -177,7 +241,7 @@ class DataNode:
         source = field if shared is None else task.schema.field_by_id(shared.field_id)
         assert source is not None
         needed_bytes = build_bytes(entry, source, in_place=False)
-        async with self._memory.reserve(Consumer.BUILDS, needed_bytes, is_urgent=not task.inputs):
+        async with self._reserve_build(task, needed_bytes):
             if field.data_type.is_vector:
                 parts, is_shared = await self._bm25_parts(task, index_type, field, shared)
                 shared = shared if is_shared else None
@@ -187,7 +251,8 @@ class DataNode:
                 parts = await self._scalar_parts(task, field, encode)
             key = paths.index(paths.directory_of(entry.scalars.key), definition.index_id, task.token, index_type)
             parts = list(parts)
-            ref = await write_mappable(self._runtime, self._objects, key, list(parts))
+            with self._writing(task.token):
+                ref = await write_mappable(self._runtime, self._objects, key, list(parts))
             await self._free(parts)
         params = {name: str(value) for name, value in resolved.params.items()}
         index = IndexFile(
@@ -234,6 +299,8 @@ class DataNode:
             vectors, non_null = await self._own_vectors(file)
         else:
             vectors, non_null = await self._stored_vectors(file, field)
+            if is_widened_in_place(field, resolved):
+                vectors = np.asarray(vectors).view(OwnVectors)
         compute, key = self._runtime.compute, (task.definition.index_id, task.entry.row_count.bit_length())
         base = await self._open_base(task, field, resolved) if starts_from_base(resolved.index_type) else None
         resolved = replace(resolved, similar_efforts=self._calibrations.get(key) or (), base=base)
@@ -288,7 +355,7 @@ class DataNode:
         """Map the stored vectors. Return them and their validity mask."""
         data = await map_verified(self._runtime, self._objects, file)
         column = open_vectors(data, file.key)
-        return _indexable(column.values, field), column.valid
+        return await self._runtime.compute.run_background(_indexable, column.values, field), column.valid
 
     async def _scalar_parts(
         self, task: BuildTask, field: FieldSchema, encode: Callable[[Column], Sequence[memoryview]]
@@ -333,11 +400,13 @@ class DataNode:
         async with self._memory.reserve(Consumer.BUILDS, needed_bytes, is_urgent=True):
             return await resolve_deletes(self._runtime, self._objects, task)
 
-    async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
+    async def _compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         inputs = [entry for entry in task.manifest.segments if entry.segment_id in task.inputs]
         added_bytes = BACKFILL_RATIO * backfill_bytes(inputs, task.schema) // max(1, len(task.output_ids))
         needed_bytes = merge_bytes(inputs, len(task.output_ids)) + added_bytes
-        async with self._memory.reserve(Consumer.BUILDS, needed_bytes):
+        if task.is_long:
+            needed_bytes += self._count_downloads(file for entry in inputs for file in entry.data_files)
+        async with self._memory.reserve(Consumer.BUILDS, needed_bytes, is_long=task.is_long):
             parts = [await self._open_input(task.manifest, task.schema, segment_id) for segment_id in task.inputs]
             if task.only_for_deletes and all(part.deleted_count == part.entry.deleted_total for part in parts):
                 return tuple(inputs)
@@ -376,7 +445,8 @@ class DataNode:
             )
             data = await self._runtime.compute.run_background(merged.copied, share.positions)
             data = await filler.filled(data, merged.rows if share.positions is None else merged.rows[share.positions])
-            entry = await write_segment(self._runtime, self._objects, data, task.schema, destination)
+            with self._writing(task.token):
+                entry = await write_segment(self._runtime, self._objects, data, task.schema, destination)
             entry = marked_filled(entry, data, task.schema)
             garbage = list(data.batch.columns.values())
             del data
@@ -409,6 +479,24 @@ class DataNode:
         segment = await open_segment(self._runtime, self._objects, entry, schema, reads_texts=reads_texts)
         await fold_deletes(self._runtime, self._objects, segment, manifest, is_shared=False)
         return segment
+
+
+def _adapt_to_size(resolved: ResolvedIndex, task: BuildTask) -> ResolvedIndex:
+    """Return the index with the factors by which the graph of a large segment is walked further."""
+    if task.entry.is_joined:
+        effort = effort_for_size(max(task.size_ratio, JOINED_SIZE_RATIO_MIN))
+        return replace(resolved, walk_effort=effort, ef_factor=JOINED_EF_FACTOR)
+    return replace(resolved, walk_effort=effort_for_size(task.size_ratio))
+
+
+def _list_mapped_files(task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> list[FileRef]:
+    """Return what a vector build maps: its vectors, unless it reads a copy, and those and the index of one input."""
+    files = [] if is_built_in_place(field, resolved) else [task.entry.vectors[field.field_id]]
+    for entry in sorted(task.inputs, key=lambda entry: entry.row_count)[-1:]:
+        for index in entry.indexes:
+            if index.index_id == task.definition.index_id:
+                files += (index.file, entry.vectors[field.field_id])
+    return files
 
 
 def _own_part(own: Bytes, values: npt.NDArray[np.float32]) -> OwnVectors:

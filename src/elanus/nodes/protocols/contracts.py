@@ -549,6 +549,8 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     has_unflushed_deletes: bool = False
     is_filling: bool = False
     is_searched: bool = False
+    search_age_s: float | None = None
+    """The time since its last vector search on this node; None if it had none."""
 
 
 class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSource, ShardUseSource, Protocol):
@@ -770,6 +772,11 @@ class BuildTask(msgspec.Struct, frozen=True, kw_only=True):
     """Whether every node can read the files of `index.graphs.column_graph`."""
     allows_sign_codes: bool = False
     """Whether every node can read the files of `index.sign_codes`."""
+    size_ratio: float = 1.0
+    """The segment's size over `segment.segment_bytes_max`."""
+    is_long: bool = False
+    is_join: bool = False
+    """See `CompactTask`."""
 
 
 class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
@@ -794,6 +801,10 @@ class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
     """The newest format in which segments may be written."""
     only_for_deletes: bool = False
     """If set and no delete file of the manifest hits an input, nothing is written, and the inputs are returned."""
+    is_long: bool = False
+    """Whether the task is part of a long merge, which yields the cores, and which `Data.stop_task` can stop."""
+    is_join: bool = False
+    """Whether that is a join, which also yields its memory: it raises TooLargeError as soon as a task has to wait."""
 
 
 class ReplacingRows(msgspec.Struct, frozen=True):
@@ -844,6 +855,11 @@ class Data(ImportTasks, Protocol):
     @call(Effect.SAME, lasts=True)
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         """Run a compaction and return the new segments; none if no row survives."""
+        ...
+
+    @call(Effect.SAME, lasts=True)
+    async def stop_task(self, token: str) -> None:
+        """Stop the long task with this token, if it runs, and return once it writes no more files."""
         ...
 
     @call(Effect.SAME, lasts=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from math import isfinite
 from typing import Final
 
 import msgspec
@@ -407,8 +408,13 @@ class StreamingNode:
             return status
         shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
         is_sealing = self._scheduler.is_flushing(vchannel)
-        is_searched = self._storage.runtime.clock.monotonic_s() - shard.searched_s < SEARCH_PAUSE_S_MAX
-        return msgspec.structs.replace(shard.status(), is_sealing=is_sealing, is_searched=is_searched)
+        age_s = self._storage.runtime.clock.monotonic_s() - shard.searched_s
+        return msgspec.structs.replace(
+            shard.status(),
+            is_sealing=is_sealing,
+            is_searched=age_s < SEARCH_PAUSE_S_MAX,
+            search_age_s=age_s if isfinite(age_s) else None,
+        )
 
     async def pass_timestamp(self, pchannel: str, timestamp: int) -> int:
         owned = self._channels.get(pchannel)

@@ -12,6 +12,7 @@ from elanus.base.limits import OPEN_SHARDS_MAX
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.testing.sim.faults import BROKER, CONTAINED, DISK, META, NETWORK, OBJECTS, PROCESS, Fault, draw
+from elanus.testing.sim.join_workload import with_short_waits
 from elanus.testing.sim.workload import Load
 from elanus.testing.thresholds import draw_thresholds
 
@@ -254,6 +255,12 @@ def plan_timeline(seed: int) -> Plan:
     return msgspec.structs.replace(plan, load=load, shard_count=1 + seed % 2, retention_ms=500, deleted_ratio_min=0.1)
 
 
+def plan_joins(seed: int) -> Plan:
+    """Plan a cluster run in which segments are joined, also during erasures, snapshots and backups."""
+    plan = indexed(plan_cluster(seed))
+    return msgspec.structs.replace(plan, load=msgspec.structs.replace(plan.load, clients=2, collections=0, joins=True))
+
+
 class Shape(msgspec.Struct, frozen=True):
     """A kind of deployment that can be simulated.
 
@@ -301,6 +308,7 @@ SHAPES: Final[Mapping[str, Shape]] = {
     "unique": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_unique),
     "history": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_history),
     "timeline": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_timeline),
+    "joins": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_joins),
     "damaged": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_damaged),
     "upgraded": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_upgraded),
 }
@@ -319,6 +327,10 @@ def plan_of(seed: int, shape: str) -> Plan:
         plan = msgspec.structs.replace(plan, open_shards_max=seed // DORMANT_EVERY % 3)
     if seed % OFFLOADED_EVERY == 0:
         plan = msgspec.structs.replace(plan, inline_us_max=25.0)
+    if plan.load.joins:  # A small cache holds joins back, and a slow link cannot load so many segments in time.
+        return msgspec.structs.replace(
+            plan, thresholds=with_short_waits(thresholds), has_small_caches=False, link_bytes_per_s=0.0
+        )
     if seed % INDEXED_EVERY == INDEXED_EVERY // 2:
         return indexed(plan, "IVF_SQ8")
     return plan if seed % INDEXED_EVERY else indexed(plan)

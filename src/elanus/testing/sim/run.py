@@ -29,6 +29,7 @@ from elanus.index.scan.faiss_kernels import initialize_thread
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
+from elanus.nodes.protocols.backup import Backups
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S
@@ -40,6 +41,7 @@ from elanus.testing.client import Client
 from elanus.testing.fakes.small_cache import open_small_cache
 from elanus.testing.fakes.virtual_time import Deadlock
 from elanus.testing.history import GuaranteeViolation
+from elanus.testing.sim import join_workload
 from elanus.testing.sim.bucket import BucketClient
 from elanus.testing.sim.bucket_servers import BucketServers
 from elanus.testing.sim.cluster import Cluster
@@ -47,6 +49,7 @@ from elanus.testing.sim.conflict_workload import ConflictWorker
 from elanus.testing.sim.faults import Injector, Machines
 from elanus.testing.sim.history_workload import HistoryWorker, create_history_collection
 from elanus.testing.sim.hosts import Host
+from elanus.testing.sim.join_workload import JoinWorker
 from elanus.testing.sim.linearizability import ClientHistory, check
 from elanus.testing.sim.loop import Crashed, SimLoop, nap
 from elanus.testing.sim.network import Network, SimTransport
@@ -141,6 +144,11 @@ class ClientSite:
     def proxy(self) -> Frontend:
         return self._connect(self._rng.choice(self._run.shape.addresses()))
 
+    @property
+    def backups(self) -> Backups:
+        """The backup API of a cluster's first proxy."""
+        return self._transport.connect(self._run.shape.addresses()[0], Backups)
+
     def proxies(self) -> list[Frontend]:
         """Return stubs for all proxies, whether or not they are up."""
         return [self._connect(address) for address in self._run.shape.addresses()]
@@ -210,6 +218,11 @@ class Run:
             rng, objects = random.Random(f"{plan.seed} repeater"), BucketClient(cluster.bucket, site.host)
             repeater = RepeatedReadWorker(site, plan.load, self.record, rng, cluster, objects)
             working.append(site.incarnation.start(repeater.run(), site.name))
+        if plan.load.joins:
+            site = ClientSite(self, "joiner")
+            joiner = JoinWorker(site, plan.load, self.record, random.Random(f"{plan.seed} joiner"), site.backups)
+            steps = joiner.fill_segment, joiner.disturb_join
+            working += [site.incarnation.start(joiner.repeat(step), site.name) for step in steps]
         await asyncio.wait(working, timeout=LASTS_S)
         self.injector.heal()
         await self.until(working)
@@ -359,7 +372,7 @@ def _evicting(plan: Plan, make: MakeRoles) -> MakeRoles:
 
 
 def _indexing(plan: Plan, make: MakeRoles) -> MakeRoles:
-    """Wrap a role factory to index even tiny segments if the plan has an index."""
+    """Wrap a role factory to index even tiny segments if the plan has an index, and to join them if it says so."""
     if plan.load.index_type == "FLAT":
         return make
 
@@ -369,9 +382,13 @@ def _indexing(plan: Plan, make: MakeRoles) -> MakeRoles:
 
         def leader(leadership: Leadership, peers: Peers, limits: LeaderLimits) -> Leader:
             background = msgspec.structs.replace(limits.background, index_rows_min=INDEXED_ROWS_MIN)
+            if plan.load.joins:
+                background = msgspec.structs.replace(background, segment_bytes_max=join_workload.SEGMENT_BYTES_MAX)
             return made_leader(leadership, peers, replace(limits, background=background))
 
         roles.leader = leader  # type: ignore[method-assign]
+        if plan.load.joins:
+            roles.data_kind = join_workload.SlowlyJoiningNode
         return roles
 
     return made

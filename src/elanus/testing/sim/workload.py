@@ -85,7 +85,8 @@ class Load(msgspec.Struct, frozen=True):
     size. `rivals` is the number of extra clients that write a few rows conditionally, and
     `unique_writers` of those that insert into a collection with unique keys. `restores` is how often a further client
     restores a collection of its own as of an earlier time, and `changes` how often another changes a collection whose
-    queries are repeated at their timestamps.
+    queries are repeated at their timestamps. With `joins`, segments are tiny enough to be joined, and an operator acts
+    during those joins.
     """
 
     clients: int = 4
@@ -99,6 +100,7 @@ class Load(msgspec.Struct, frozen=True):
     unique_writers: int = 0
     restores: int = 0
     changes: int = 0
+    joins: bool = False
 
 
 @dataclass

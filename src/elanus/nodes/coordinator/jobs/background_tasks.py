@@ -53,6 +53,7 @@ class BackgroundLimits(msgspec.Struct, frozen=True):
     visible to reads at older timestamps. `compacts`: whether compaction runs automatically. `merge_count_min`: the
     number of small segments that triggers a merge; two suffice on an idle shard. `deleted_ratio_min`: the share of
     deleted rows that triggers a rewrite. `index_rows_min`: smaller segments get no index.
+    `joins`: whether full segments are joined (`join_policy`).
     """
 
     segment_bytes_max: int
@@ -62,6 +63,7 @@ class BackgroundLimits(msgspec.Struct, frozen=True):
     deleted_ratio_min: float = 0.2
     index_rows_min: int = INDEX_ROWS_MIN
     erasure_deadline_s: float = DEADLINE_S
+    joins: bool = False
 
 
 class TaskKind(Enum):
@@ -85,6 +87,7 @@ class BackgroundTask:
     is_running: bool = False
     is_backfill: bool = False
     retry_s: float = RETRY_S
+    is_join: bool = False
 
 
 @dataclass(frozen=True, slots=True)

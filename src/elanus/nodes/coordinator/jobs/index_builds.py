@@ -23,6 +23,7 @@ from elanus.nodes.coordinator.jobs.background_tasks import BackgroundTask, Backg
 from elanus.nodes.coordinator.jobs.compaction_policy import add_index, needs_index, plan_builds, should_delay_build
 from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
 from elanus.nodes.coordinator.jobs.index_backlog import IndexBacklog
+from elanus.nodes.coordinator.jobs.long_merges import LongMerge
 from elanus.nodes.task_cost import build_cores, build_s
 
 BUILD_FAILURES_MAX: Final = 1024
@@ -143,10 +144,12 @@ class IndexBuilds:
         definition: IndexDefinition,
         find: Callable[[Manifest], SegmentEntry | None],
         inputs: tuple[SegmentEntry, ...] = (),
+        long: LongMerge | None = None,
     ) -> IndexFile | None:
         """Build an index on a data node. Return None if the build fails, or is obsolete by the time it gets a slot.
 
-        `find` returns the segment's entry at that time. `inputs` are the segments that it is going to replace.
+        `find` returns the segment's entry at that time. `inputs` are the segments that it is going to replace, in
+        a merge that may be `long`.
         """
 
         async def newest() -> tuple[Collection, SegmentEntry] | None:
@@ -166,6 +169,8 @@ class IndexBuilds:
                 cores=build_cores(field),
                 inputs=inputs,
                 is_urgent=not inputs,
+                size_ratio=entry.size_bytes / self._limits.segment_bytes_max,
+                long=long,
             )
         except IndexBuildError as error:
             # The segment is searched without the index, and DescribeIndex reports the failure.

@@ -73,6 +73,14 @@ class Merge(NamedTuple):
             return self.bytes_max
         return min(self.bytes_max, sum(entry.size_bytes for entry in self.inputs) + self.added_bytes) // 2 + 1
 
+    def divided_further(self) -> Merge | None:
+        """Return this rewrite of one segment with twice as many outputs, or None if it has the most."""
+        count = self.output_count(self.inputs)
+        if len(self.inputs) > 1 or count >= min(PARTS_MAX, self.inputs[0].row_count):
+            return None
+        bytes_max = (self.inputs[0].size_bytes + self.added_bytes) // (2 * count) + 1
+        return self._replace(bytes_max=bytes_max, divides=True, skips_unchanged=False)
+
     def left(self, manifest: Manifest) -> tuple[SegmentEntry, ...]:
         """Return the segments still to merge.
 

@@ -50,12 +50,17 @@ def _best_format(entry: SegmentEntry, schema: CollectionSchema, thresholds: Thre
 def largest_segment_bytes(collection: Collection, entries: Sequence[SegmentEntry], peers: Peers) -> int:
     """Return the size of the largest segment of such rows that every data node can build and every query node hold."""
     size_bytes = sum(entry.size_bytes for entry in entries)
-    task_bytes = max([merge_bytes(entries, 1), *_build_bytes(collection, entries)])
+    task_bytes = peak_task_bytes(collection, entries)
     loaded_bytes = sum(map(footprint, entries))
     needs = [(task_bytes, peers.resources(node_id).memory_bytes) for node_id in peers.non_draining(peers.data)]
     needs += [(loaded_bytes, peers.resources(node_id).capacity_bytes) for node_id in peers.non_draining(peers.query)]
     limits = [int(NODE_SHARE * available * size_bytes / needed) for needed, available in needs if needed and available]
     return min([TARGET_BYTES_MAX, *limits])
+
+
+def peak_task_bytes(collection: Collection, entries: Sequence[SegmentEntry]) -> int:
+    """Return the memory of the largest task that merges these segments into one, or indexes that."""
+    return max([merge_bytes(entries, 1), *_build_bytes(collection, entries)])
 
 
 def _build_bytes(collection: Collection, entries: Sequence[SegmentEntry]) -> Iterable[int]:

@@ -3,23 +3,28 @@
 A merged segment is indexed before it replaces its inputs, which serve reads until then, so indexed data never falls
 back to a scan. Deletes that arrive meanwhile stay in the manifest, because the new segment records up to which position
 deletes are applied.
+
+If an index cannot be built, an ordinary merge commits without it. A rewrite of one segment is first divided, if the
+build lacked memory. A long merge (`long_merges`) is abandoned rather than lose an index that its inputs have.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence, Set
+from collections.abc import Iterable, Sequence, Set
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
 
-from elanus.base.errors import ElanusError, TooLargeError
+from elanus.base.errors import Action, ElanusError, TooLargeError, UnavailableError
 from elanus.base.limits import MIB
-from elanus.index.scalars.default_indexes import list_requested_indexes
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.index.errors import IndexBuildError
+from elanus.index.scalars.default_indexes import is_default_index, list_requested_indexes
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import Collection
 from elanus.model.errors import BadParameterError
-from elanus.model.index import IndexDefinition
 from elanus.model.requests import CompactionState, CompactRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile, Manifest, SegmentEntry
@@ -46,7 +51,8 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     without_segments,
 )
 from elanus.nodes.coordinator.jobs.erasure_policy import ErasurePolicy
-from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
+from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds, MissingIndex
+from elanus.nodes.coordinator.jobs.long_merges import LongMerge, MergeStoppedError
 from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
 from elanus.nodes.coordinator.jobs.manual_policy import is_up_to_date, largest_segment_bytes
 from elanus.nodes.protocols.contracts import CompactTask, Data
@@ -56,6 +62,8 @@ NO_MEMORY_RETRY_S: Final = 60.0
 """Retry interval for work that fits in no data node's memory, even when split."""
 OUTPUT_SEGMENTS_MAX: Final = 1024
 """Maximum number of output segments of a manual compaction."""
+WATCH_S: Final = 0.5
+"""How often a long merge looks for a reason to stop."""
 
 
 class _MergeResult(NamedTuple):
@@ -70,6 +78,14 @@ class _MergeResult(NamedTuple):
     def is_unchanged(self) -> bool:
         """Whether the inputs were left alone, and are also the outputs."""
         return any(output.segment_id == self.inputs[0].segment_id for output in self.outputs)
+
+    def with_index(self, segment_id: int, file: IndexFile) -> _MergeResult:
+        """Return the result in which one of the outputs has this index too."""
+        outputs = tuple(
+            msgspec.structs.replace(entry, indexes=(*entry.indexes, file)) if entry.segment_id == segment_id else entry
+            for entry in self.outputs
+        )
+        return self._replace(outputs=outputs)
 
 
 class MergePlan(NamedTuple):
@@ -95,6 +111,8 @@ class Merges:
         self._events = tasks.context.events
         self._limits = tasks.limits
         self.manual = ManualCompactions(tasks.limits.segment_bytes_max)
+        self.long_count = 0
+        """The long merges of all collections."""
 
     def policy(self, collection: Collection, manifest: Manifest) -> CompactionPolicy:
         limits, purge_ms = self._limits, self._tasks.purge_ms(collection)
@@ -128,7 +146,8 @@ class Merges:
         The segments `burst_ids` are left to their index builds.
         """
         merging = self._running_inputs(collection.collection_id)
-        replaced = {segment_id for segment_ids in merging for segment_id in segment_ids}
+        merges = self._tasks.of(collection.collection_id, TaskKind.MERGE)
+        replaced = {segment_id for task in merges for segment_id in task.segment_ids}
         for merge in self.manual.waiting(collection.collection_id, manifest):
             if replaced.isdisjoint(merge.segment_ids):
                 self.manual.begin(collection.collection_id, merge)
@@ -208,8 +227,16 @@ class Merges:
         merge = Merge(vchannel, (entry,), bytes_max, clustered_by=entry.clustered_by, divides=True, added_bytes=added)
         self._start(collection, merge, is_backfill=True)
 
+    def join(self, collection: Collection, vchannel: str, inputs: tuple[SegmentEntry, ...], long: LongMerge) -> None:
+        """Start a join. Its outcome goes to `long` alone, since nothing depends on it."""
+        bytes_max = max(len(inputs) * self._limits.segment_bytes_max, sum(entry.size_bytes for entry in inputs))
+        merge = Merge(vchannel, inputs, bytes_max)
+        task = BackgroundTask(TaskKind.MERGE, vchannel, merge.segment_ids, is_join=True)
+        self._tasks.start(collection.collection_id, task, self._join(task, collection.collection_id, merge, long))
+
     def _running_inputs(self, collection_id: int) -> list[frozenset[int]]:
-        return [task.segment_ids for task in self._tasks.of(collection_id, TaskKind.MERGE)]
+        """Return the inputs of each merge. A join does not count: no other merge is planned with its output."""
+        return [task.segment_ids for task in self._tasks.of(collection_id, TaskKind.MERGE) if not task.is_join]
 
     def _start(self, collection: Collection, merge: Merge, *, is_backfill: bool = False) -> None:
         task = BackgroundTask(TaskKind.MERGE, merge.vchannel, merge.segment_ids, is_backfill=is_backfill)
@@ -217,27 +244,14 @@ class Merges:
         self._tasks.start(collection.collection_id, task, steps)
 
     async def _merge(self, task: BackgroundTask, collection_id: int, merge: Merge) -> None:
-        async def begin(node: Data, token: str) -> _MergeResult | None:
-            task.is_running = True
-            collection, manifest = await self._tasks.newest(collection_id, merge.vchannel) or (None, None)
-            if collection is None or manifest is None:
-                return None
-            left = merge.left(manifest)
-            if not left or self.manual.is_cancelled(merge):
-                return None
-            return await self._merge_at(node, token, collection, manifest, merge._replace(inputs=left))
-
+        output_bytes = min(merge.bytes_max, sum(entry.size_bytes for entry in merge.inputs))
         try:
-            merged = await self._find_unchanged(collection_id, merge)
-            merged = merged or await self._tasks.slots.run(merge.vchannel, merge_s(merge.inputs), begin)
-            outputs: tuple[SegmentEntry, ...] = ()
-            if merged is not None and merged.is_unchanged:
-                outputs = await self._leave_alone(merge, merged.inputs)
-            elif merged is not None:
-                merged = await self._index_outputs(collection_id, merge, merged)
-                # Keep other merges off the outputs until their inputs have been recorded.
-                task.segment_ids |= {entry.segment_id for entry in merged.outputs}
-                outputs = await self._replace(merge, merged)
+            if len(merge.inputs) > 1 and output_bytes > self._limits.segment_bytes_max:
+                outputs = await self._run_watched(task, collection_id, merge, LongMerge())
+            else:
+                outputs = await self._run(task, collection_id, merge, None)
+        except MergeStoppedError:
+            outputs = ()
         except ElanusError as error:
             self.manual.failed(merge, error)
             if isinstance(error, TooLargeError) and not merge.compaction_id:
@@ -245,6 +259,82 @@ class Merges:
                 self._tasks.limit_merges(collection_id, merge.halved_bytes_max)
             raise
         self.manual.completed(merge, outputs)
+
+    async def _join(self, task: BackgroundTask, collection_id: int, merge: Merge, long: LongMerge) -> None:
+        try:
+            with isolate_errors(self._runtime.tasks, f"join on {merge.vchannel}"):
+                if not await self._run_watched(task, collection_id, merge, long):
+                    raise MergeStoppedError("its segments have changed")
+        except ElanusError as error:
+            long.end(error)
+            if error.action is Action.FENCED:
+                raise
+        else:
+            long.end(None)
+
+    async def _run_watched(
+        self, task: BackgroundTask, collection_id: int, merge: Merge, long: LongMerge
+    ) -> tuple[SegmentEntry, ...]:
+        """Run a long merge. Raises MergeStoppedError if it meets an obstacle."""
+
+        async def watch() -> None:
+            while not long.stop_reason:
+                await self._runtime.clock.sleep(WATCH_S)
+                long.look_for_obstacle()
+
+        long.obstacles.insert(0, partial(self._explain_obsolete, collection_id, merge))
+        watching = self._runtime.tasks.spawn(watch(), name="watch long merge")
+        self.long_count += 1
+        try:
+            return await self._run(task, collection_id, merge, long)
+        finally:
+            self.long_count -= 1
+            watching.cancel()
+
+    def _explain_obsolete(self, collection_id: int, merge: Merge) -> str:
+        """Return why nobody needs the merge any more, or an empty string."""
+        if self._tasks.collection(collection_id) is None:
+            return "the collection was dropped"
+        if self.manual.is_cancelled(merge):
+            return "the compaction was cancelled"
+        state = self._tasks.shards.get(merge.vchannel)
+        if state is not None and merge.segment_ids.isdisjoint(entry.segment_id for entry in state.manifest.segments):
+            return "its segments were dropped"
+        return ""
+
+    async def _run(
+        self, task: BackgroundTask, collection_id: int, merge: Merge, long: LongMerge | None
+    ) -> tuple[SegmentEntry, ...]:
+        """Merge, index and commit. Return the segments that now hold the rows, or none if nothing was committed."""
+
+        async def begin(node: Data, token: str) -> _MergeResult | None:
+            task.is_running = True
+            collection, manifest = await self._tasks.newest(collection_id, merge.vchannel) or (None, None)
+            if collection is None or manifest is None:
+                return None
+            left = merge.left(manifest)
+            if not left or self.manual.is_cancelled(merge) or (task.is_join and len(left) < len(merge.inputs)):
+                return None
+            return await self._merge_at(node, token, collection, manifest, merge._replace(inputs=left), long)
+
+        merged = await self._find_unchanged(collection_id, merge)
+        merged = merged or await self._tasks.slots.run(merge.vchannel, merge_s(merge.inputs), begin, long=long)
+        if merged is None:
+            return ()
+        if merged.is_unchanged:
+            return await self._leave_alone(merge, merged.inputs)
+        if long is not None:
+            merged = await self._index_in_turn(collection_id, merge, merged, long)
+        else:
+            merged, lacks_memory = await self._index_outputs(collection_id, merge, merged)
+            if lacks_memory and (divided := merge._replace(inputs=merged.inputs).divided_further()) is not None:
+                self._abandon(merge, merged.outputs)
+                segment_id, reason = merged.inputs[0].segment_id, "its index does not fit in memory"
+                self._events.warning("segment.divided", shard=merge.vchannel, segment=segment_id, reason=reason)
+                return await self._run(task, collection_id, divided._replace(successors=()), None)
+        # Keep other merges off the outputs until their inputs have been recorded.
+        task.segment_ids |= {entry.segment_id for entry in merged.outputs}
+        return await self._replace(merge, merged)
 
     async def _find_unchanged(self, collection_id: int, merge: Merge) -> _MergeResult | None:
         """Return the result of a merge for which the manifest alone shows that it would change nothing."""
@@ -283,7 +373,7 @@ class Merges:
         return requested_bytes if min(requested_bytes, output.size_bytes) > default_bytes else 0
 
     async def _merge_at(
-        self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge
+        self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge, long: LongMerge | None
     ) -> _MergeResult:
         erasure = self.erasure_policy(collection)
         if due_through := max(map(erasure.due_through, merge.inputs)):
@@ -291,6 +381,7 @@ class Merges:
         purge_ms = self._tasks.purge_ms(collection)
         ttl = self._tasks.purge_ttl(collection)
         ids = await self._ids.allocate(merge.output_count(merge.inputs))
+        is_join = long is not None and long.is_join
         task = CompactTask(
             collection_id=collection.collection_id,
             manifest=manifest,
@@ -306,44 +397,101 @@ class Merges:
             cells=merge.cells,
             format_max=self._tasks.context.protocol.segment_format,
             only_for_deletes=self._needs_only_deletes(collection, merge),
+            is_long=long is not None,
+            is_join=is_join,
         )
-        return _MergeResult(merge.inputs, await node.compact(task), task.purge_before, purge_ms)
+        outputs = await node.compact(task)
+        if is_join or any(entry.is_joined for entry in merge.inputs):
+            outputs = tuple(
+                msgspec.structs.replace(entry, is_joined=entry.size_bytes > self._limits.segment_bytes_max)
+                for entry in outputs
+            )
+        return _MergeResult(merge.inputs, outputs, task.purge_before, purge_ms)
 
-    async def _index_outputs(self, collection_id: int, merge: Merge, merged: _MergeResult) -> _MergeResult:
-        """Index a merge's outputs before they are committed.
+    async def _list_needed_indexes(
+        self, collection_id: int, merge: Merge, merged: _MergeResult
+    ) -> list[tuple[Collection, MissingIndex]]:
+        """Return the indexes that a merge's outputs need before they are committed.
 
         Skips outputs that will soon merge again (unless the inputs were indexed) or that the next clustering pass will
-        replace. Failed builds are retried once the segments are in the manifest.
+        replace.
         """
-        vchannel = merge.vchannel
-        collection, manifest = await self._tasks.newest(collection_id, vchannel) or (None, None)
+        collection, manifest = await self._tasks.newest(collection_id, merge.vchannel) or (None, None)
         if collection is None or manifest is None or self.manual.is_cancelled(merge):
-            return merged
+            return []
         passing = self.manual.replaced_in_next_pass(merge, merged.outputs, manifest)
         needed = self._builds.missing_indexes(
             collection, [entry for entry in merged.outputs if entry.segment_id not in passing]
         )
         if not any(map(list_requested_indexes, merged.inputs)):
-            waiting = await self._builds.delayed_builds(collection, vchannel, needed)
+            waiting = await self._builds.delayed_builds(collection, merge.vchannel, needed)
             needed = [one for one in needed if one not in waiting]
+        return [(collection, one) for one in needed]
 
-        async def built(made: SegmentEntry, definition: IndexDefinition) -> IndexFile | None:
-            def find(manifest: Manifest) -> SegmentEntry | None:
-                return made if all(manifest.segment(entry.segment_id) for entry in merged.inputs) else None
+    async def _build(
+        self, collection: Collection, merge: Merge, merged: _MergeResult, missing: MissingIndex, long: LongMerge | None
+    ) -> IndexFile | None:
+        made, definition = missing
 
+        def find(manifest: Manifest) -> SegmentEntry | None:
+            return made if all(manifest.segment(entry.segment_id) for entry in merged.inputs) else None
+
+        return await self._builds.build(collection, merge.vchannel, made, definition, find, merged.inputs, long)
+
+    async def _index_outputs(self, collection_id: int, merge: Merge, merged: _MergeResult) -> tuple[_MergeResult, bool]:
+        """Index an ordinary merge's outputs. Also return whether a requested index did not fit in memory.
+
+        Failed builds are retried once the segments are in the manifest.
+        """
+        lacks_memory = False
+
+        async def build(collection: Collection, missing: MissingIndex) -> IndexFile | None:
+            nonlocal lacks_memory
             try:
-                return await self._builds.build(collection, vchannel, made, definition, find, merged.inputs)
+                return await self._build(collection, merge, merged, missing, None)
             except ElanusError as error:
-                self._events.warning("background.task_failed", shard=vchannel, error=error.message)
+                lacks_memory |= isinstance(error, TooLargeError) and not is_default_index(missing[1].index_id)
+                self._events.warning("background.task_failed", shard=merge.vchannel, error=error.message)
                 return None
 
-        files = await asyncio.gather(*(built(made, definition) for made, definition in needed))
-        found = [(made.segment_id, file) for (made, _), file in zip(needed, files, strict=True) if file is not None]
-        outputs = tuple(
-            msgspec.structs.replace(made, indexes=tuple(file for owner, file in found if owner == made.segment_id))
-            for made in merged.outputs
-        )
-        return merged._replace(outputs=outputs)
+        needed = await self._list_needed_indexes(collection_id, merge, merged)
+        files = await asyncio.gather(*(build(*one) for one in needed))
+        for (_, (made, _)), file in zip(needed, files, strict=True):
+            if file is not None:
+                merged = merged.with_index(made.segment_id, file)
+        return merged, lacks_memory
+
+    async def _index_in_turn(
+        self, collection_id: int, merge: Merge, merged: _MergeResult, long: LongMerge
+    ) -> _MergeResult:
+        """Index a long merge's outputs. On any error, such as an obstacle at the end, its files are abandoned.
+
+        Raises IndexBuildError if an index that an input has cannot be built, or any index of a join.
+        """
+        long.is_indexing = True
+        kept_ids = {index.index_id for entry in merged.inputs for index in entry.indexes}
+        try:
+            # Asked again after each build, since a file may or may not serve a second index.
+            while needed := await self._list_needed_indexes(collection_id, merge, merged):
+                collection, (made, definition) = needed[0]
+                file = await self._build(collection, merge, merged, (made, definition), long)
+                failure = self._builds.build_failure(made.segment_id, definition.index_id)
+                if file is not None:
+                    merged = merged.with_index(made.segment_id, file)
+                elif not failure:
+                    long.check()
+                    raise UnavailableError("the segments or the indexes have changed during the merge")
+                elif long.is_join or definition.index_id in kept_ids:
+                    raise IndexBuildError(failure)
+            long.check()
+        except ElanusError:
+            self._abandon(merge, merged.outputs)
+            raise
+        return merged
+
+    def _abandon(self, merge: Merge, outputs: Iterable[SegmentEntry]) -> None:
+        files = [file for entry in outputs for file in (entry.scalars, *(index.file for index in entry.indexes))]
+        self._tasks.slots.abandon_files(merge.vchannel, files)
 
     async def _replace(self, merge: Merge, merged: _MergeResult) -> tuple[SegmentEntry, ...]:
         """Commit a merge and return the new segments, or none if the inputs are gone or it was cancelled."""
@@ -354,8 +502,7 @@ class Merges:
             merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before, merged.expired_ms)
         )
         if self.manual.is_cancelled(merge) or isinstance(await self._tasks.commit(edit), EditRefusal):
-            files = [file for entry in outputs for file in (entry.scalars, *(index.file for index in entry.indexes))]
-            self._tasks.slots.abandon_files(merge.vchannel, files)
+            self._abandon(merge, outputs)
             return ()
         self._events.info("segments.compacted", shard=merge.vchannel, inputs=len(merged.inputs), outputs=len(outputs))
         return outputs

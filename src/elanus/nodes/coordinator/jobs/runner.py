@@ -49,7 +49,7 @@ READ_ONLY: Final = "the server is read-only; the job goes on once it is started 
 
 
 class JobCancelledError(ElanusError):
-    """A client has cancelled the job. This never leaves the runner."""
+    """A client has cancelled the job, or it has given way to other work. This never leaves the runner."""
 
 
 class RequestedJob(ABC):
@@ -199,6 +199,7 @@ class JobRunner:
                 if error.action is Action.FENCED:
                     raise
                 if isinstance(error, JobCancelledError):
+                    run.reason = run.reason or job.cancel_reason
                     continue
                 if is_lasting(error) and not run.reason and not job.has_committed:
                     run.reason = error.message[:REASON_LENGTH_MAX]

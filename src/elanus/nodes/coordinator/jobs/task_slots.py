@@ -4,6 +4,9 @@ A task starts on the least busy node that has enough idle cores for it (`nodes/t
 short and long ones, for the first indexes of a segment and for everything else. A node always runs one task of each
 lane, even if its cores are taken. So no short task waits for a long one, and no flush's index for a merge.
 
+The tasks of long merges (`long_merges`) have a fifth lane, one at a time on each node. They count as no cores, so
+nothing waits for them. One is stopped when its merge meets an obstacle, or its node drains.
+
 Within a lane, tasks are ordered by arrival time plus estimated duration, so a short task overtakes a slightly earlier
 long one, and no task starves.
 
@@ -18,6 +21,7 @@ import math
 from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -31,6 +35,7 @@ from elanus.model.segment import FileRef, IndexFile, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.cluster.protocol_version import COLUMN_GRAPHS, SIGN_CODES
 from elanus.nodes.coordinator.context import CoordinatorContext
+from elanus.nodes.coordinator.jobs.long_merges import LongMerge, MergeStoppedError
 from elanus.nodes.protocols.contracts import BuildTask, Data
 from elanus.nodes.task_cost import PARALLEL_BUILD_CORES, is_short
 from elanus.objects import paths
@@ -40,6 +45,8 @@ T = TypeVar("T")
 
 ATTEMPTS_MAX: Final = 8
 RETRY_S: Final = 0.5
+STOP_S_MAX: Final = 120.0
+"""How long a node may take to stop a long task, which first finishes the file that it is writing to a disk."""
 
 
 @dataclass(slots=True)
@@ -77,6 +84,7 @@ class TaskSlots:
         self._peers = peers
         self._lanes = {(is_urgent, short): _Lane() for is_urgent in (True, False) for short in (True, False)}
         """In the order in which they get the cores that a task gives back."""
+        self._long_lane = _Lane()
         self._taken_cores: Counter[int] = Counter()
         self._arrivals = 0
 
@@ -84,6 +92,11 @@ class TaskSlots:
     def peers(self) -> Peers:
         """The nodes of the cluster."""
         return self._peers
+
+    @property
+    def has_waiting_long_task(self) -> bool:
+        """Whether a task of a long merge waits for another."""
+        return bool(self._long_lane.waiting)
 
     async def run(
         self,
@@ -94,23 +107,27 @@ class TaskSlots:
         *,
         cores: int = 1,
         is_urgent: bool = False,
+        long: LongMerge | None = None,
     ) -> T:
         """Run a task for a shard and return its result. `begin` starts it on a node under a token.
 
         `others` are further shards for which it writes files. `is_urgent` is for a segment's first indexes. Raises
         UnavailableError if there is no data node or every attempt's node failed, and LocationRefusesError if a user's
-        source has refused two nodes, or the only one.
+        source has refused two nodes, or the only one. A task of a `long` merge raises MergeStoppedError if that is
+        stopped. A join has a single attempt.
         """
-        lane = self._lanes[is_urgent, is_short(estimated_s)]
+        lane = self._lanes[is_urgent, is_short(estimated_s)] if long is None else self._long_lane
         self._arrivals += 1
         turn = (self._runtime.clock.monotonic_s() + estimated_s, self._arrivals)
         refused_id = None
-        for _ in range(ATTEMPTS_MAX):
-            slot = await self._take(lane, turn, cores, refused_id)
+        for _ in range(1 if long is not None and long.is_join else ATTEMPTS_MAX):
+            slot = await self._take(lane, turn, cores, refused_id, long)
             node_id = slot.node_id
             token = self._context.token()
             try:
                 call = begin(self._peers.data[node_id], token)
+                if long is not None:
+                    return await self._call_stoppably(node_id, token, call, long)
                 return await self._peers.call_while_member(self._runtime.tasks, node_id, call)
             except (UnavailableError, ReplyLostError) as error:
                 self._abandon_attempt((vchannel, *others), token)
@@ -129,6 +146,23 @@ class TaskSlots:
             await self._runtime.clock.sleep(RETRY_S)
         raise UnavailableError("every data node that was given the task has left")
 
+    async def _call_stoppably(self, node_id: int, token: str, call: Coroutine[Any, Any, T], long: LongMerge) -> T:
+        """Await a long task. Raises ReplyLostError if its node drains, once the task has stopped there."""
+        peers, tasks = self._peers, self._runtime.tasks
+
+        def must_stop() -> bool:
+            return bool(long.stop_reason) or node_id in peers.draining
+
+        try:
+            return await peers.call_while_member(tasks, node_id, call, must_stop, long.changes)
+        except ReplyLostError:
+            if node_id in peers.data:
+                stop = peers.call_while_member(tasks, node_id, peers.data[node_id].stop_task(token))
+                with suppress(ElanusError, TimeoutError):  # A later scan finds what the node still writes.
+                    await tasks.timeout(STOP_S_MAX, stop)
+            long.check()
+            raise
+
     async def build(
         self,
         vchannel: str,
@@ -139,6 +173,8 @@ class TaskSlots:
         cores: int = PARALLEL_BUILD_CORES,
         inputs: tuple[SegmentEntry, ...] = (),
         is_urgent: bool = False,
+        size_ratio: float = 1.0,
+        long: LongMerge | None = None,
     ) -> IndexFile | None:
         """Build a segment's index on a data node. `inputs` are the segments that it is going to replace.
 
@@ -163,10 +199,13 @@ class TaskSlots:
                     inputs=inputs,
                     allows_column_graph=self._context.protocol.active >= COLUMN_GRAPHS,
                     allows_sign_codes=self._context.protocol.active >= SIGN_CODES,
+                    size_ratio=size_ratio,
+                    is_long=long is not None,
+                    is_join=long is not None and long.is_join,
                 )
             )
 
-        file = await self.run(vchannel, estimated_s, begin, cores=cores, is_urgent=is_urgent)
+        file = await self.run(vchannel, estimated_s, begin, cores=cores, is_urgent=is_urgent, long=long)
         if file is None or is_readable(file):
             return file
         # Built by a node of another release. Accepting it would cause endless rebuilds.
@@ -183,13 +222,18 @@ class TaskSlots:
             if token is not None:
                 self._abandoned(vchannel, token)
 
-    async def _take(self, lane: _Lane, turn: tuple[float, int], cores: int, avoided_id: int | None) -> _Slot:
+    async def _take(
+        self, lane: _Lane, turn: tuple[float, int], cores: int, avoided_id: int | None, long: LongMerge | None
+    ) -> _Slot:
         """Wait for this task's turn and for a node that can start it, and take that node's cores."""
         insort(lane.waiting, turn)
         wakeup = lane.wakeups[turn] = asyncio.Event()
-        leave = self._peers.changes.subscribe(wakeup.set)
+        notifiers = [self._peers.changes] if long is None else [self._peers.changes, long.changes]
+        subscriptions = [notifier.subscribe(wakeup.set) for notifier in notifiers]
         try:
             while True:
+                if long is not None and long.stop_reason:
+                    raise MergeStoppedError(long.stop_reason)
                 slot = self._find_slot(lane, cores, avoided_id)
                 if slot is not None and lane.waiting[0] == turn:
                     lane.running[slot.node_id] += 1
@@ -198,7 +242,8 @@ class TaskSlots:
                 wakeup.clear()
                 await wakeup.wait()
         finally:
-            leave()
+            for unsubscribe in subscriptions:
+                unsubscribe()
             lane.waiting.remove(turn)
             del lane.wakeups[turn]
             lane.wake_first()
@@ -211,6 +256,10 @@ class TaskSlots:
         if avoided_id is not None and len(totals) > 1:
             totals.pop(avoided_id, None)
         for node_id in sorted(totals, key=lambda one: self._taken_cores[one] / totals[one]):
+            if lane is self._long_lane:
+                if not lane.running[node_id]:
+                    return _Slot(node_id, 0)
+                continue
             needed = max(cores, math.ceil(totals[node_id] / TASK_CORES_MAX))
             if not lane.running[node_id] or self._taken_cores[node_id] + needed <= totals[node_id]:
                 return _Slot(node_id, needed)
@@ -219,5 +268,5 @@ class TaskSlots:
     def _give_back(self, lane: _Lane, slot: _Slot) -> None:
         lane.running -= Counter({slot.node_id: 1})
         self._taken_cores -= Counter({slot.node_id: slot.cores})
-        for waiting in self._lanes.values():
+        for waiting in (*self._lanes.values(), self._long_lane):
             waiting.wake_first()

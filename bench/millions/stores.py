@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, Self
 
 import numpy as np
 import psutil  # type: ignore[import-untyped]
+import urllib3
 from pymilvus import DataType, MilvusClient
 
 import elanus
@@ -60,6 +61,7 @@ class Store:
     server: Server
     client: Any
     cgroup: Path
+    uri: str
     index_type = "AUTOINDEX"
 
     def __init__(self, system: System, directory: Path, settings: Sequence[str] = ()) -> None:
@@ -102,6 +104,7 @@ class Store:
             while not self.system.client(launch.port).answers():
                 self.server.check_alive()
                 time.sleep(0.1)
+            self.uri = f"http://127.0.0.1:{launch.port}"
             self.client = self._connect(launch.port)
             stack.callback(self.client.close)
             yield self
@@ -149,6 +152,10 @@ class Store:
         job = self.client.compact(COLLECTION, **options)
         while self.client.get_compaction_state(job) != "Completed":
             time.sleep(1)
+
+    def read_status(self) -> Any:
+        """Return what `elanus status --json` shows."""
+        return urllib3.request("POST", f"{self.uri}/elanus/status", json={}).json()["data"]
 
     def count_indexed_rows(self) -> int:
         """Return the rows of all graphs that Elanus has built since its start."""

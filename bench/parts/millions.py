@@ -3,6 +3,8 @@
   costs  500,000 rows in nine segments, with less and less memory. `--before COMMIT` compares every run with it.
   peers  One million rows beside Milvus and pgvector, with ample memory and in 1 GB.
   large  Five million rows in 3 GB, beside writes. It needs 45 GB of disk.
+  joins  2.8 million rows that `--before COMMIT` has loaded, before and after their joins. It needs 25 GB of disk.
+  one_segment  As many in one segment, backed up, restored and erased from. It needs 40 GB of disk.
 
 The vectors are those of `beyond_memory`. A cgroup limits the memory, page cache included. With `--directory`, which
 must be on a disk, a run resumes after the last load or measurement that it finished.
@@ -16,12 +18,18 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from bench.compare.cli import FULL_DATA, SAMPLE
-from bench.millions import costs, large, peers
+from bench.millions import costs, joins, large, one_segment, peers
 from bench.millions.workload import BATCH_ROWS, QUERIES, Progress
 from bench.parts.beyond_memory import Blends
 from bench.support.environment import compile_kernel
 
-SCENARIOS: Final = {"costs": costs.run, "peers": peers.run, "large": large.run}
+SCENARIOS: Final = {
+    "costs": costs.run,
+    "peers": peers.run,
+    "large": large.run,
+    "joins": joins.run,
+    "one_segment": one_segment.run,
+}
 
 
 def main() -> None:
@@ -32,6 +40,8 @@ def main() -> None:
     parser.add_argument("--directory", type=Path, help="keep the stores and figures here, and resume from them")
     parser.add_argument("--before", metavar="COMMIT")
     parser.add_argument("--shares", type=float, nargs="*", default=[1.5, 1, 0.75, 0.5, 0.25, 0.18, 0.12])
+    parser.add_argument("--limit-gb", type=float, default=0, help="the memory in which the joins run")
+    parser.add_argument("--backups", metavar="URL", help="a bucket, instead of a directory")
     parser.add_argument("--chart", type=Path, help="draw the latency by the share of memory into this PNG file")
     parser.add_argument("--peers", nargs="*", choices=["milvus", "pgvector"], default=["milvus", "pgvector"])
     options = parser.parse_args()

@@ -40,6 +40,10 @@ WIDENED_DISKANN_RATIO: Final = 5
 GRAPH_RATIOS: Final = (1.55, 2.2)
 NULLABLE_GRAPH_RATIOS: Final = (1.95, 3.4)
 """An HNSW build's measured memory per byte of its vectors as float32, and per byte of its links on level 0."""
+ARRAY_GRAPH_RATIO: Final = 1.25
+"""What the first of those grows by for vector arrays, which are not built in place."""
+SPARSE_RATIO: Final = 4.5
+"""The memory of a sparse index's build per byte of vectors."""
 GRAPH_ROW_BYTES: Final = 16
 VECTOR_BUILD_SCRATCH_BYTES: Final = 64 * MIB
 """Memory of a vector index build beyond what grows with its input: distance blocks of training and calibration."""
@@ -96,6 +100,8 @@ def index_build_bytes(entry: SegmentEntry, field: FieldSchema, resolved: Resolve
     needed_bytes = build_bytes(entry, field, in_place=is_built_in_place(field, resolved))
     if resolved.index_type.startswith(Hnsw.name) and "M" in resolved.params:
         needed_bytes = max(needed_bytes, _graph_bytes(entry, field, resolved))
+    elif field.data_type is DataType.SPARSE_FLOAT_VECTOR:
+        needed_bytes = int(needed_bytes * SPARSE_RATIO / COPYING_RATIO)
     elif field.vector_type is not DataType.FLOAT_VECTOR:
         ratio = WIDENED_DISKANN_RATIO if resolved.index_type == "DISKANN" else WIDENED_RATIO
         needed_bytes = max(needed_bytes, int(ratio * widened_bytes(entry, field)))
@@ -114,7 +120,7 @@ def _graph_bytes(entry: SegmentEntry, field: FieldSchema, resolved: ResolvedInde
     vector_count = entry.row_count
     if field.data_type is DataType.ARRAY_OF_VECTOR:
         vector_count = file.size_bytes // (field.width * np.dtype(NUMPY_DTYPES[field.vector_type]).itemsize)
-        vector_ratio += 1  # It is not built in place.
+        vector_ratio += ARRAY_GRAPH_RATIO
     vector_bytes = vector_ratio * float_bytes or COPYING_RATIO * file.size_bytes
     link_bytes = 2 * int(resolved.params["M"]) * np.dtype(np.int32).itemsize
     return int(vector_bytes + vector_count * (link_ratio * link_bytes + GRAPH_ROW_BYTES))

@@ -105,10 +105,8 @@ from elanus.segment.sealed import SealedSegment
 T = TypeVar("T")
 
 CALIBRATIONS_MAX: Final = 256
-JOINED_SIZE_RATIO_MIN: Final = 4
-"""A joined graph has to match the recall of four, even if they were little more than half full."""
 JOINED_EF_FACTOR: Final = 2
-"""What that takes of a search that sets `ef`."""
+"""With this factor on an `ef` that a search sets, a joined graph has the recall of its four inputs."""
 
 
 class DataNode:
@@ -483,10 +481,8 @@ class DataNode:
 
 def _adapt_to_size(resolved: ResolvedIndex, task: BuildTask) -> ResolvedIndex:
     """Return the index with the factors by which the graph of a large segment is walked further."""
-    if task.entry.is_joined:
-        effort = effort_for_size(max(task.size_ratio, JOINED_SIZE_RATIO_MIN))
-        return replace(resolved, walk_effort=effort, ef_factor=JOINED_EF_FACTOR)
-    return replace(resolved, walk_effort=effort_for_size(task.size_ratio))
+    ef_factor = JOINED_EF_FACTOR if task.entry.is_joined else 1
+    return replace(resolved, walk_effort=effort_for_size(task.size_ratio), ef_factor=ef_factor)
 
 
 def _list_mapped_files(task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> list[FileRef]:

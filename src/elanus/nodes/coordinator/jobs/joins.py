@@ -121,8 +121,10 @@ class Joins:
         reported = JoinFacts(segment_bytes_max=self._tasks.limits.segment_bytes_max)
         if self._plan(collection_id, vchannel, reported) is None:
             return
-        job_id = await self._leader.ids.allocate_handle()
         reported = await self._runtime.tasks.timeout(ASK_S_MAX, self._ask_nodes(collection_id, vchannel, reported))
+        if self._plan(collection_id, vchannel, reported) is None:
+            return
+        job_id = await self._leader.ids.allocate_handle()
         # No await follows, so no other task can take the inputs between the plan and the start.
         if (planned := self._plan(collection_id, vchannel, reported)) is not None:
             self._start(job_id, vchannel, *planned)

@@ -33,7 +33,8 @@ from typing import Final, TypeVar
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, UnavailableError, check
 from elanus.base.limits import KIB, MIB
 from elanus.base.lru import LruCache
-from elanus.base.runtime.interfaces import AppendFile, Runtime, is_absolute, modified_ns
+from elanus.base.runtime.interfaces import AppendFile, Files, Runtime, is_absolute, modified_ns
+from elanus.base.runtime.thread_pools import thread_lock
 from elanus.model.segment import FileRef
 from elanus.objects.paths import COLLECTIONS_PREFIX
 from elanus.objects.store import (
@@ -96,6 +97,41 @@ async def open_posix(
 T = TypeVar("T")
 
 
+class _TemporaryFile:
+    """The file of a stream. All methods block. `remove` waits for a call whose caller was cancelled, and ends all."""
+
+    def __init__(self, files: Files, path: str) -> None:
+        self._files = files
+        self._path = path
+        self._lock = thread_lock()
+        self._file: AppendFile | None = None
+        self._is_removed = False
+
+    def append(self, chunk: memoryview) -> None:
+        with self._lock:
+            if not self._is_removed:
+                self._open().append(chunk)
+
+    def finish(self, publish: Callable[[str], None]) -> None:
+        """Make the content durable, and call `publish` with the file's path."""
+        with self._lock:
+            if not self._is_removed:
+                self._open().sync()
+                self._open().close()
+                publish(self._path)
+
+    def remove(self) -> None:
+        with self._lock:
+            self._is_removed = True
+            if self._file is not None:
+                self._file.close()
+            self._files.remove(self._path)
+
+    def _open(self) -> AppendFile:
+        self._file = self._file or self._files.create(self._path)
+        return self._file
+
+
 class PosixObjectStore:
     """An ObjectStore in a local directory. Create it with `open_posix`."""
 
@@ -140,18 +176,14 @@ class PosixObjectStore:
     async def put_stream(self, key: str, size_bytes: int, read_chunks: ReadChunks) -> None:
         """Implement `StreamingStore`."""
         check_key(key)
-        run_io, temporary = self._runtime.compute.run_io, f"{self._temporary}/{self._runtime.random.token()}"
+        file = _TemporaryFile(self._files, f"{self._temporary}/{self._runtime.random.token()}")
         try:
-            file = await self._write(partial(self._begin_stream, temporary, size_bytes))
-            try:
-                async for chunk in read_chunks():
-                    await self._write(partial(file.append, memoryview(chunk)))
-                await self._write(file.sync)
-            finally:
-                file.close()
-            await self._write(partial(self._publish_stream, temporary, key))
+            await self._write(partial(self._check_headroom, size_bytes))
+            async for chunk in read_chunks():
+                await self._write(partial(file.append, memoryview(chunk)))
+            await self._write(partial(file.finish, partial(self._publish_stream, key)))
         finally:
-            await run_io(self._files.remove, temporary)
+            await self._runtime.compute.run_io(file.remove)
 
     async def try_copy(self, file: FileRef, key: str) -> bool:
         """Add a hard link."""
@@ -213,11 +245,7 @@ class PosixObjectStore:
             raise ObjectExistsError(f"object {key} exists with other bytes")
         self._sync_name(path.rpartition("/")[0])
 
-    def _begin_stream(self, temporary: str, size_bytes: int) -> AppendFile:
-        self._check_headroom(size_bytes)
-        return self._files.create(temporary)
-
-    def _publish_stream(self, temporary: str, key: str) -> None:
+    def _publish_stream(self, key: str, temporary: str) -> None:
         path = self._path(key)
         try:
             self._name_in_directory(temporary, path)

@@ -45,10 +45,7 @@ def load(store: Store, workload: Workload) -> dict[str, float]:
     """Insert and index all rows, and return the server's CPU time."""
     store.clear()
     with store.serving():
-        store.create()
-        for batch in workload.make_batches():
-            store.insert(*batch)
-        store.finish_load()
+        store.fill(workload)
         store.wait_idle(QUIET_S)
         return {"cpu_s": store.server.cpu_s()}
 

@@ -84,16 +84,18 @@ def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None
         rows.append([title, *store.measure_step(step)])
         print(*rows[-1], flush=True)
 
-    store.clear()
+    def load() -> None:
+        store.clear()
+        with store.serving():
+            store.fill(workload)
+
+    progress.run_once(store.directory.name, load)
     with store.serving():
-        store.create()
-        for batch in workload.make_batches():
-            store.insert(*batch)
-        store.finish_load()
         record("Compact", store.start_compaction)
         store.check(workload)
         record("Back up", partial(store.start_command, "backup", backups, "--from", store.uri))
     store.clear()
+    (progress.directory / f"{store.directory.name}.json").unlink()
     with store.serving():
         record("Restore", partial(store.start_command, "restore", backups, "--to", store.uri))
         store.check(workload)

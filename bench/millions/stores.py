@@ -148,6 +148,13 @@ class Store:
         while self.client.describe_index(COLLECTION, name)["pending_index_rows"]:
             time.sleep(1)
 
+    def fill(self, workload: Workload) -> None:
+        """Create the collection, and insert and index all rows."""
+        self.create()
+        for batch in workload.make_batches():
+            self.insert(*batch)
+        self.finish_load()
+
     def compact(self, **options: int) -> None:
         job = self.client.compact(COLLECTION, **options)
         while self.client.get_compaction_state(job) != "Completed":

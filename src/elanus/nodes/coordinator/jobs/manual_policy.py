@@ -8,7 +8,7 @@ from typing import Final
 from elanus.base.limits import GIB
 from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from elanus.index.inverted_index.text_builds import has_full_text
-from elanus.index.registry import plugin_fault, resolve
+from elanus.index.registry import plugin_fault, resolve, streamed_build_bytes
 from elanus.meta.records import Collection
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import ROW_ADDRESSED_FORMAT, SegmentEntry
@@ -71,4 +71,7 @@ def _build_bytes(collection: Collection, entries: Sequence[SegmentEntry]) -> Ite
             continue
         resolved = resolve(definition.params, field)
         if resolved.needs_file:
-            yield sum(index_build_bytes(entry, field, resolved) for entry in entries)
+            summed_bytes = sum(index_build_bytes(entry, field, resolved) for entry in entries)
+            # A build that streams its vectors needs its training sample only once.
+            streamed_bytes = streamed_build_bytes(resolved, field, sum(entry.row_count for entry in entries))
+            yield min(summed_bytes, streamed_bytes or summed_bytes)

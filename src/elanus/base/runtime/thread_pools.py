@@ -43,8 +43,8 @@ TASK_CORES_MAX: Final = 8
 """With more cores, a data node runs no more tasks at once; each may use more of them."""
 BACKGROUND_NICENESS: Final = 10
 """The nice value of low-priority threads and subprocesses, relative to the server's."""
-BACKGROUND_THREADS: Final = 5
-"""Those beyond one per core for a data node's tasks: three for the kinds of tasks that start although all cores are
+BACKGROUND_THREADS: Final = 6
+"""Those beyond one per core for a data node's tasks: four for the kinds of tasks that start although all cores are
 taken, and two so that sealing and interim indexing never wait."""
 
 

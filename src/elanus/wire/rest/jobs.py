@@ -28,10 +28,10 @@ class CancelJobBody(b.Body, frozen=True, kw_only=True):
 
 
 class ListedJob(StatusValue, frozen=True, kw_only=True):
-    """A job of the kind `import`, `restore`, `export`, `erasure` or `manual_compaction`. `progress` is 0 to 1.
+    """A job of the kind `import`, `restore`, `export`, `erasure`, `manual_compaction` or `join`.
 
-    `state` is `running`, `retrying`, `held`, `completed`, `failed` or `cancelled`. `error` is why it has failed, or
-    else its last error.
+    `progress` is 0 to 1. `state` is `running`, `retrying`, `held`, `completed`, `failed` or `cancelled`. `error` is why
+    it has failed, or else its last error.
     """
 
     id: str

@@ -351,6 +351,7 @@ def fixed_limits() -> str:
         ("Output fields of a read", f"{limits.OUTPUT_FIELD_COUNT_MAX:,}"),
         ("Conditions in the filter of a read", f"{limits.PREDICATE_COUNT_MAX:,}"),
         ("A read without its queries, filter and template values", size(limits.READ_OPTION_BYTES_MAX)),
+        ("Collections that one call flushes or describes", f"{limits.NAMED_COLLECTION_COUNT_MAX:,}"),
         ("Request", size(limits.REQUEST_BYTES_MAX)),
         ("Output fields of one response", size(limits.OUTPUT_BYTES_MAX)),
         ("Response", size(limits.RESPONSE_BYTES_MAX)),

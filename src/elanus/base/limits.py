@@ -50,6 +50,8 @@ LARGE_TOP_K_MAX: Final = 1_000_000
 QUERY_GROUP_COUNT_MAX: Final = 1_000_000
 PATH_COUNT_MAX: Final = 64
 """Dynamic keys and JSON paths in the groups and aggregates of one read. Each is a pass over the documents."""
+NAMED_COLLECTION_COUNT_MAX: Final = 65_536
+"""The collections that one call flushes or describes."""
 SORT_KEY_COUNT_MAX: Final = 1024
 AGGREGATE_COUNT_MAX: Final = 1024
 """Aggregates of a query, or metrics of all levels of a search aggregation."""

@@ -340,7 +340,8 @@ def template_key(templates: Mapping[str, object]) -> bytes:
     Binding rejects the values that MessagePack cannot encode, but only those that the filter uses.
     """
     try:
-        return msgspec.msgpack.encode(dict(templates), enc_hook=_plain, order="deterministic") if templates else b""
+        # msgspec's own sorting is quadratic for some orders.
+        return msgspec.msgpack.encode(dict(sorted(templates.items())), enc_hook=_plain) if templates else b""
     except (OverflowError, UnicodeEncodeError, FilterError):
         return pickle.dumps(dict(templates))
 

@@ -9,7 +9,6 @@ from functools import cached_property, lru_cache
 from importlib.metadata import version
 from typing import Any, Final
 
-import msgspec
 import pyarrow as pa
 
 from elanus.text.dictionaries import icu, jieba, lindera, thai
@@ -30,7 +29,7 @@ from elanus.text.filters import (
 )
 from elanus.text.grpc_tokenizer import remote_tokenizer
 from elanus.text.languages import language_identifier
-from elanus.text.parameters import Parameters, decode_parameters, words
+from elanus.text.parameters import Parameters, decode_parameters, normalize_parameters, words
 from elanus.text.tokenizers import STANDARD, WHITESPACE, WHOLE_WORDS, Tokenizer, char_group
 from elanus.text.tokens import Tokens, check_expansion
 
@@ -120,7 +119,7 @@ def make_analyzer(parameters: Parameters | str | None = None) -> Analyzer:
 
     Equal parameters return the same object. Raises AnalyzerError if they are invalid.
     """
-    text = msgspec.json.encode(decode_parameters(parameters), order="deterministic").decode()
+    text = normalize_parameters(parameters)
     return _cached_analyzer(text) if len(text) <= _SHORT_CHARACTERS_MAX else _cached_long_analyzer(text)
 
 

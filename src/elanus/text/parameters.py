@@ -26,6 +26,21 @@ def decode_parameters(parameters: Parameters | str | None) -> dict[str, Any]:
     return found
 
 
+def normalize_parameters(parameters: Parameters | str | None) -> str:
+    """Return the parameters as compact JSON with sorted keys. Stored versions of analyzers are hashes of this text."""
+    try:
+        return msgspec.json.encode(_sort_members(decode_parameters(parameters))).decode()
+    except RecursionError:
+        raise AnalyzerError("invalid analyzer parameters: they are nested too deeply") from None
+
+
+def _sort_members(value: Any) -> Any:
+    """Sort every object by its keys. msgspec's own sorting is quadratic for some orders."""
+    if isinstance(value, dict):
+        return {key: _sort_members(value[key]) for key in sorted(value)}
+    return list(map(_sort_members, value)) if isinstance(value, list) else value
+
+
 def words(value: object, what: str) -> list[str]:
     """Return `value`. Raises AnalyzerError unless it is a list of strings."""
     if not isinstance(value, list):

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from elanus.base.errors import ElanusError
+from elanus.base.runtime.tasks import take_turns
 from elanus.model.collection_pages import NO_COLLECTIONS
 from elanus.model.errors import (
     CollectionNotFoundError,
@@ -50,7 +51,7 @@ async def has_collection(frontend: Frontend, request: CollectionRequest) -> bool
 async def describe_each(frontend: Frontend, requests: Sequence[CollectionRequest]) -> tuple[CollectionReply | Any, ...]:
     """Return each collection's description, or the `Status` of its error."""
     replies: list[CollectionReply | Any] = []
-    for request in requests:
+    async for request in take_turns(requests):
         try:
             replies.append(await frontend.describe_collection(request))
         except ElanusError as error:

@@ -465,7 +465,9 @@ add_open(
 add_open("unknown_value", "", None, "collections/list", lambda n: {"other": Repeated([], n)})
 add_open("unknown_objects", "", None, "/elanus/status", lambda n: {"other": Repeated({}, n)})
 add_open("collection_names", "ShowCollections", lambda n: {"collection_names": Repeated("rows", n), "type": 1})
-add_open("described_names", "BatchDescribeCollection", lambda n: {"collection_name": Repeated("rows", n)})
+add_open(
+    "described_names", "BatchDescribeCollection", lambda n: {"collection_name": Repeated("rows", n)}, counts=(65_536,)
+)
 add_open("flushed_names", "Flush", lambda n: {"collection_names": Repeated("rows", n)})
 add_open(
     "database_name",

@@ -8,7 +8,7 @@ one.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -16,6 +16,8 @@ from elanus.base.errors import FencedError, UnavailableError
 from elanus.base.runtime.interfaces import Job, Tasks
 
 T = TypeVar("T")
+
+ITEMS_PER_TURN: Final = 256
 
 OnFailure = Callable[[str, BaseException], None]
 """Called on the event loop with the task's name and its exception."""
@@ -204,3 +206,13 @@ async def run_concurrently(
     for outcome in await asyncio.gather(*(take() for _ in range(at_once)), return_exceptions=True):
         if isinstance(outcome, BaseException):
             raise outcome
+
+
+async def take_turns(items: Iterable[T]) -> AsyncIterator[T]:
+    """Yield the items, and let other tasks run now and then. An await that finds its result in a cache does not."""
+    for number, item in enumerate(items, 1):
+        yield item
+        if number % ITEMS_PER_TURN == 0:
+            turn = create_detached_future()
+            asyncio.get_running_loop().call_soon(settle, turn, None)
+            await turn

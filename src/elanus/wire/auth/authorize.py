@@ -22,6 +22,7 @@ from elanus.access.identity import Identity
 from elanus.access.policy import ANY, ROOT
 from elanus.access.privileges import OF_SNAPSHOTS, PRIVILEGES, ObjectType, PrivilegeLevel
 from elanus.base.errors import UnavailableError
+from elanus.base.runtime.tasks import take_turns
 from elanus.model.caller import Caller
 from elanus.model.errors import (
     BadParameterError,
@@ -218,10 +219,10 @@ class AccessGate:
     async def _check_each(self, user: str, need: RequiredPrivilege, request: Any) -> Any:
         """Check a request, or each request in a tuple, and return it with the ids that its names resolved to."""
         if isinstance(request, tuple):
-            return tuple([await self._check_each(user, need, part) for part in request])
+            return tuple([await self._check_each(user, need, part) async for part in take_turns(request)])
         if isinstance(request, Request):
             subjects = subjects_of(need, request)
-            ids = [await self._authorize(user, need.privilege, subject) for subject in subjects]
+            ids = [await self._authorize(user, need.privilege, subject) async for subject in take_turns(subjects)]
             if isinstance(request, FlushRequest) and len(ids) == len(request.collections):
                 return replace(request, authorized_ids=tuple(ids))
             for subject, collection_id in zip(subjects, ids, strict=True):

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from elanus.base.limits import MIB
+from elanus.base.limits import MIB, NAMED_COLLECTION_COUNT_MAX
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.requests import (
     AddFieldRequest,
@@ -82,8 +82,14 @@ def batch_describe(data: bytes, database: str) -> tuple[CollectionRequest, ...]:
     chosen = message.db_name or database
     if not message.collection_name and not message.collectionID:
         raise BadParameterError("collection names cannot be empty")
+    _check_named_count(len(message.collection_name) or len(message.collectionID))
     by_name = tuple(CollectionRequest(database=chosen, collection=name) for name in message.collection_name)
     return by_name or tuple(CollectionRequest(database=chosen, collection_id=number) for number in message.collectionID)
+
+
+def _check_named_count(count: int) -> None:
+    if count > NAMED_COLLECTION_COUNT_MAX:
+        raise BadParameterError(f"a call may name {NAMED_COLLECTION_COUNT_MAX} collections; send several calls")
 
 
 def show_collections(data: bytes, database: str) -> ListCollectionsRequest:
@@ -296,6 +302,7 @@ def flush(data: bytes, database: str) -> FlushRequest:
     message = parse("FlushRequest", data)
     if not message.collection_names:
         raise BadParameterError("collection names of a flush are empty")
+    _check_named_count(len(message.collection_names))
     return FlushRequest(database=message.db_name or database, collections=tuple(message.collection_names))
 
 

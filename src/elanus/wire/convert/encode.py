@@ -9,6 +9,8 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+from elanus.base.limits import MIB, OUTPUT_BYTES_MAX
+from elanus.model.errors import BadParameterError
 from elanus.model.requests import (
     AliasReply,
     CollectionReply,
@@ -96,12 +98,16 @@ def description(reply: CollectionReply) -> bytes:
 def descriptions(replies: Sequence[CollectionReply | Any]) -> bytes:
     """Encode a BatchDescribeCollection response. Each reply is a description or an error `Status`."""
     message = messages().BatchDescribeCollectionResponse()
+    size_bytes = 0
     for reply in replies:
         target = message.responses.add()
         if isinstance(reply, CollectionReply):
             _fill_description(target, reply)
         else:
             target.status.CopyFrom(reply)
+        size_bytes += target.ByteSize()
+        if size_bytes > OUTPUT_BYTES_MAX:
+            raise BadParameterError(f"the descriptions exceed {OUTPUT_BYTES_MAX // MIB} MiB; name fewer collections")
     return _serialize(message)
 
 

@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from elanus.segment.cache.eviction import IDLE_S, Rank, Usage, choose_victim
+from elanus.segment.cache.eviction import IDLE_S, Rank, choose_victim
+from elanus.segment.cache.files import Usage
 
 
 @dataclass(eq=False)

@@ -9,6 +9,7 @@ import asyncio
 import gc
 import random
 import weakref
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
@@ -18,7 +19,9 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles, FileCache, FileNotResidentError
+from elanus.segment.cache.file_cache import FileCache
+from elanus.segment.cache.files import CachedFile, CachedSegmentFiles, FileNotResidentError
+from elanus.segment.cache.ledger import FileCopy
 from elanus.testing.fakes.virtual_time import Deadlock, run
 
 SEGMENTS, FILES, LIMIT = 8, 3, 1000
@@ -84,6 +87,7 @@ async def world(runtime: Runtime, seed: int, kind: type[FileCache], largest: int
             files = rng.choice(segments)
             some = rng.sample(files.all, rng.randint(1, len(files.all)))
             await files.read(Reader(some, rng))
+            file_cache.ledger.check()
             if rng.random() < 0.1:
                 await files.warm(files.all)
 
@@ -114,31 +118,28 @@ def test_a_segment_larger_than_the_limit_is_read_alone(seed: int) -> None:
 class Hasty(FileCache):
     """Breaks rule 1: evicts a file while it is being read."""
 
-    def _remove(self, file: CachedFile[Any]) -> None:
-        works, file.files.works = file.files.works, set()
-        super()._remove(file)
-        file.files.works = works
+    def _displace(self, victims: Iterable[FileCopy]) -> None:
+        reads, self.ledger._reads = self.ledger._reads, {}
+        super()._displace(victims)
+        self.ledger._reads = reads
 
 
 class Clinging(FileCache):
     """Breaks rule 2: a read that missed keeps its segment pinned while it waits for space."""
 
-    def end(self, files: CachedSegmentFiles, going: Any) -> None:
+    def end(self, files: CachedSegmentFiles, attempt: Any) -> None:
         if all(file.value is not None for file in files.all):
-            super().end(files, going)
+            super().end(files, attempt)
 
 
 class Loose(FileCache):
     """Breaks rule 3: a file may be evicted as soon as it arrives."""
 
-    async def bring(self, files: CachedSegmentFiles, requested: Any, **named: Any) -> Any:
-        going = await super().bring(files, requested, **named)
-        for file in going.held:
-            file.holder_count -= 1
-        going.held = ()
+    async def fetch_and_pin(self, files: CachedSegmentFiles, requested: Any, **named: Any) -> Any:
+        self.end(files, await super().fetch_and_pin(files, requested, **named))
         for file in requested:
-            self._remove(file)
-        return going
+            self.evict(file)
+        return self.begin(files)
 
 
 class Jostling(FileCache):
@@ -243,6 +244,23 @@ def test_file_fetched_during_segment_release_is_evicted(kind: type[MemoryObjectS
 
         assert await files.read(work) == b"abc"
         assert file_cache.resident_bytes == 0
+
+    run(scenario)
+
+
+def test_a_closed_file_of_a_local_store_is_opened_again() -> None:
+    async def scenario(runtime: Runtime) -> None:
+        store = MemoryObjectStore()
+        await store.put("a", b"abc")
+        file_cache = FileCache(runtime, store)
+        files = CachedSegmentFiles(file_cache, 1)
+        file = files.add(FileRef("a", 3, checksum(b"abc")), opened)
+        attempt = await file_cache.fetch_and_pin(files, {file: None})
+        file.close()
+        file_cache.ledger.check()
+        await files.read(Reader([file], random.Random(0)))
+        file_cache.end(files, attempt)
+        assert file_cache.resident_bytes == 3
 
     run(scenario)
 

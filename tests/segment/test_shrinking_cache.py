@@ -23,7 +23,8 @@ from elanus.base.thresholds import Thresholds
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 from elanus.objects.checksums import write_mappable
 from elanus.objects.memory import MemoryObjectStore
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles, FileCache
+from elanus.segment.cache.file_cache import FileCache
+from elanus.segment.cache.files import CachedFile, CachedSegmentFiles
 from elanus.testing.fakes.virtual_time import run
 from tests.support.small_blocks import shrink_blocks
 
@@ -168,12 +169,13 @@ class Node:
             self._views = [other for other in self._views if other is not view]
 
     def check_charges(self) -> None:
-        """Check rule 1: a copy is charged for while a read views it."""
-        charged = {file.sparse for file in self.cache._near}
+        """Check the ledger's invariants, and rule 1: a copy is charged for while a read views it."""
+        ledger = self.cache.ledger
+        ledger.check()
+        charged = {copy.sparse for copy in ledger.copies}
         for view in self._views:
             assert {opened.blocks for opened in view.values()} - {None} <= charged, "a viewed copy has no charge"
-        assert self.cache.resident_bytes >= sum(file.charged_bytes for file in self.cache._near)
-        self.counts["replaced"] += any(file.successor for file in self.cache._near)
+        self.counts["replaced"] += len(ledger.copies) > len(ledger.current)
 
     async def drop_all(self) -> None:
         for files in self.segments:
@@ -239,8 +241,8 @@ def test_a_shrink_takes_no_block_from_a_read_that_has_pinned_the_file() -> None:
         vectors = files.all[0]
         await files.read(partial(node.read_blocks, {vectors: list(range(0, 80, 2))}))
         old = vectors.get()
-        node.cache._displace(vectors)
-        attempt = await node.cache.bring(files, [vectors], blocks={vectors: {101}})
+        node.cache._displace([node.cache.ledger.current[vectors]])
+        attempt = await node.cache.fetch_and_pin(files, {vectors: {101}})
         await asyncio.sleep(1)
         await node.read_blocks({vectors: [101]})
         node.cache.end(files, attempt)

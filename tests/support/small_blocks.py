@@ -14,7 +14,7 @@ from elanus.app.entry_point import main
 from elanus.base.thresholds import Thresholds
 from elanus.objects import block_checksums, cache, sparse_copy
 from elanus.objects.cache import CachedObjectStore
-from elanus.segment.cache import file_cache
+from elanus.segment.cache import eviction, file_cache
 from elanus.segment.formats import files, key_index, mapped_column
 from elanus.testing.thresholds import as_environment
 
@@ -44,7 +44,7 @@ def by_block(block_bytes: int) -> Thresholds:
 
 
 def _resize_blocks(patch: Callable[[object, str, int], None], block_bytes: int) -> None:
-    for module in (block_checksums, cache, sparse_copy, file_cache, key_index, mapped_column):
+    for module in (block_checksums, cache, sparse_copy, eviction, file_cache, key_index, mapped_column):
         patch(module, "BLOCK_BYTES", block_bytes)
     patch(files, "_ARROW_HEAD_BYTES", 1024)
 

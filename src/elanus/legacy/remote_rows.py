@@ -25,7 +25,7 @@ from elanus.index.vectors import Stored
 from elanus.model.columns import Rows
 from elanus.model.segment import FileRef
 from elanus.objects.store import ObjectStore
-from elanus.segment.cache.file_cache import FileNotResidentError
+from elanus.segment.cache.files import FileNotResidentError
 
 CHUNK_BYTES: Final = 16 * KIB
 """Chunk size. Nearest neighbours are rarely adjacent in a file, so larger chunks would waste reads."""

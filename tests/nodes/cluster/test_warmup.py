@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.cache.files import CachedFile, CachedSegmentFiles
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.invariants import check_all
 from tests.nodes.node_calls import Client, rows

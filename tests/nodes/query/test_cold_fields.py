@@ -301,7 +301,7 @@ def test_gets_keep_a_cache_smaller_than_one_file_within_its_limit(segment_count:
             costs.append(await nodes.compare(f"id == {number * MB + 2 * row}", TITLE, segment_ids=(number,)))
         sizes_mb = [cost.mb for cost in costs]
         assert sum(sizes_mb) > 2 and max(sizes_mb) < 0.6 and np.median(sizes_mb) < 0.2
-        assert all(file.may_be_sparse for file in nodes.cold._loaded.file_cache._near)
+        assert all(file.may_be_sparse for file in nodes.cold._loaded.file_cache.ledger.current)
 
     nodes.play(scenario)
 
@@ -317,7 +317,7 @@ def test_evicted_copies_are_unmapped_without_a_garbage_collection(monkeypatch: p
         for filter_ in ("id in [1020000, 2020002, 3020000]", "", "shelf == 7", "title like 'ab%'"):
             await nodes.compare(filter_, TITLE, BODY, vector=nearest())
             await asyncio.sleep(1)
-            assert set(alive) <= {file.sparse for file in nodes.cold._loaded.file_cache._near}, filter_
+            assert set(alive) <= {file.sparse for file in nodes.cold._loaded.file_cache.ledger.current}, filter_
 
     gc.disable()
     try:

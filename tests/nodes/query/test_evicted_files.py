@@ -202,7 +202,7 @@ async def near_after_load(world: World, client: Client, **properties: str) -> se
 
 def near_files(world: World) -> set[str]:
     """Return the suffixes of the resident files."""
-    return {file.ref.key.rpartition(".")[2] for file in world.process.query[1]._loaded.file_cache._near}
+    return {file.ref.key.rpartition(".")[2] for file in world.process.query[1]._loaded.file_cache.ledger.current}
 
 
 def test_warm_up_is_chosen_as_in_milvus() -> None:
@@ -286,7 +286,7 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
             await node.load(load)
             await asyncio.gather(first, return_exceptions=True)
             assert node.held == (held,)
-            assert set(node._loaded.file_cache._near) <= {
+            assert set(node._loaded.file_cache.ledger.current) <= {
                 file for files in node._loaded.files.values() for file in files.all
             }
 
@@ -326,7 +326,9 @@ def test_search_works_without_files_that_do_not_fit_cache(degree: int, monkeypat
             await world.sleep(2)
         # Building those codes evicted other graphs, whose segments got theirs after repeated misses.
         assert sum(segment.can_search_without_index(field_id) for segment in segments) >= 2
-        assert any(file.sparse and file.absent_bytes for file in node._loaded.file_cache._near), "rows were read alone"
+        assert any(file.sparse and file.absent_bytes for file in node._loaded.file_cache.ledger.current), (
+            "rows were read alone"
+        )
         is_any_graph_open = any(segment.indexes[field_id].value is not None for segment in segments)
         if degree == 94 and not is_any_graph_open:
             pytest.xfail("one graph nearly fills the cache, and in some schedules the last reads have evicted it")

@@ -29,7 +29,7 @@ from elanus.nodes.query.node import QueryNode
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 from elanus.objects.memory import MemoryObjectStore
 from elanus.search.execute import SegmentExecutor
-from elanus.segment.cache.eviction import Rank
+from elanus.segment.cache.eviction import Rank, rank_copy
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.formats.storage import SegmentDestination, write_segment
 from elanus.testing.conformance.distributions import CORPUS, EMBEDDING_CORPUS, MINORITY_CORPUS, Distribution
@@ -165,7 +165,7 @@ class Node:
         return (self.bucket.request_count - before) / count, float(np.mean(recalls))
 
     def count_ranks(self, rank: Rank) -> int:
-        return sum(file.rank is rank for file in self.node._loaded.file_cache._near)
+        return sum(rank_copy(copy) is rank for copy in self.node._loaded.file_cache.ledger.copies)
 
 
 @pytest.mark.parametrize("has_kernel", [True, False])

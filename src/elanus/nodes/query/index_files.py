@@ -44,7 +44,7 @@ from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.objects.block_checksums import BlockVerifier
 from elanus.objects.checksums import open_local, verify_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.cache.files import CachedFile, CachedSegmentFiles
 from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.segment.formats.open_files import VectorFile
 from elanus.segment.sealed import SealedSegment

@@ -23,7 +23,7 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import DataType, Metric
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.cache.files import CachedFile, CachedSegmentFiles
 from elanus.segment.interim_graphs import GraphKey, has_room_for_graph
 from elanus.segment.interim_index import build_interim_head
 from elanus.segment.sealed import SealedSegment

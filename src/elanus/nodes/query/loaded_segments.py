@@ -25,7 +25,8 @@ from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.nodes.query.residency import ResidencyMonitor
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import SegmentExecutor
-from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
+from elanus.segment.cache.file_cache import FileCache
+from elanus.segment.cache.files import CachedSegmentFiles
 from elanus.segment.memory_estimate import search_footprints
 from elanus.segment.sealed import SealedSegment
 

@@ -39,7 +39,7 @@ from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReas
 from elanus.search.plan.drivers import SEGMENT_US
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import merged_on_node
-from elanus.segment.cache.file_cache import CachedSegmentFiles
+from elanus.segment.cache.files import CachedSegmentFiles
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment

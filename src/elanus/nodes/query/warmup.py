@@ -26,8 +26,9 @@ from elanus.nodes.protocols.contracts import SegmentLoad
 from elanus.nodes.query.index_files import IndexFiles
 from elanus.nodes.query.interim_indexes import InterimIndexes, try_prefetch
 from elanus.nodes.query.loaded_segments import LoadedSegments
-from elanus.segment.cache.file_cache import RESERVED_SHARE, CachedFile, CachedSegmentFiles
+from elanus.segment.cache.eviction import RESERVED_SHARE
 from elanus.segment.cache.file_warmup import default_index_files, file_warmups
+from elanus.segment.cache.files import CachedFile, CachedSegmentFiles
 from elanus.segment.memory_estimate import file_footprints
 from elanus.segment.sealed import SealedSegment
 

@@ -10,7 +10,7 @@ from elanus.index.graphs.cold_graph import estimate_cold_bytes
 from elanus.index.registry import is_readable
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import SegmentEntry
-from elanus.segment.cache.file_cache import CachedFile
+from elanus.segment.cache.files import CachedFile
 
 
 def describe_uses(files: Iterable[CachedFile[Any]], entry: SegmentEntry, schema: CollectionSchema) -> None:

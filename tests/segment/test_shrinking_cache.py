@@ -218,6 +218,8 @@ async def play(runtime: Runtime, seed: int, has_faults: bool = True) -> Node:
     assert not prefetching.done(), prefetching.exception()
     prefetching.cancel()
     await asyncio.sleep(10)
+    present_bytes = sum(file.size_bytes - file.absent_bytes for file in node.cache.ledger.current)
+    assert node.cache.resident_bytes == present_bytes, "some blocks have no charge"
     await node.drop_all()
     return node
 
@@ -248,6 +250,23 @@ def test_a_shrink_takes_no_block_from_a_read_that_has_pinned_the_file() -> None:
         node.cache.end(files, attempt)
         await asyncio.sleep(1)
         assert vectors.get() is not old
+        await node.drop_all()
+
+    run(scenario)
+
+
+def test_the_blocks_of_a_cancelled_fetch_are_charged() -> None:
+    async def scenario(runtime: Runtime) -> None:
+        node = Node(runtime, 0, share=0.8)
+        files = await node.add_segment()
+        vectors = files.all[0]
+        await node.read({files: {vectors: [0]}})
+        before_bytes = node.cache.resident_bytes
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(node.read({files: {vectors: [10, 20, 30]}}), 0.005)
+        assert node.cache.resident_bytes == before_bytes + 3 * BLOCK
+        await asyncio.sleep(1)
+        assert node.cache.resident_bytes == before_bytes + 3 * BLOCK == vectors.size_bytes - vectors.absent_bytes
         await node.drop_all()
 
     run(scenario)

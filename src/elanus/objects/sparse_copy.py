@@ -87,6 +87,10 @@ class SparseCopy(BlockVerifier):
         absent = np.flatnonzero(is_needed & self._is_pending).tolist()
         return FetchSize(len(_find_runs(absent)), BLOCK_BYTES * len(absent))
 
+    def list_fetches(self) -> list[asyncio.Future[None]]:
+        """Return the fetches in flight, which go on even if their callers are cancelled."""
+        return list(dict.fromkeys(self._fetches.values()))
+
     def list_recent(self, count: int) -> list[int]:
         """Return up to `count` present blocks: those that were read last."""
         present = np.flatnonzero(~self._is_pending)

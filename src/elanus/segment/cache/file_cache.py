@@ -312,10 +312,23 @@ class FileCache:
         try:
             steps = [partial(self._fetch, copy, blocks) for copy, blocks in fetches.items()]
             await run_concurrently(steps, min(len(steps), FILES_AT_ONCE))
+        except BaseException:
+            for copy in fetches:
+                self._await_transfers(copy)
+            raise
         finally:
             for copy in fetches:
-                ledger.end_fetch(copy)
-                self._changed.set()
+                self._end_fetch(copy)
+
+    def _await_transfers(self, copy: FileCopy) -> None:
+        """Keep the reservation of a cancelled fetch until its blocks have arrived, and then charge them."""
+        for transfer in copy.sparse.list_fetches() if copy.sparse is not None else ():
+            self.ledger.begin_fetch(copy, 0)
+            transfer.add_done_callback(lambda _: self._end_fetch(copy))
+
+    def _end_fetch(self, copy: FileCopy) -> None:
+        self.ledger.end_fetch(copy)
+        self._changed.set()
 
     async def _fetch(self, copy: FileCopy, blocks: set[int] | None) -> None:
         """Open the file and fetch its blocks. If it needs more than its reserved space, the read misses it again."""

@@ -130,7 +130,7 @@ class Node:
         for _ in range(4):
             with suppress(NoSpaceError), self.cache.reading(segments):
                 return await self.read_blocks(together, fetch)
-            if not await self.cache.wait_for_shrinks():
+            if not await self.cache.wait_for_space():
                 break
         self.counts["in turn"] += 1
         for files, own in wanted.items():
@@ -182,6 +182,7 @@ class Node:
             files.drop(files.all)
         await asyncio.sleep(10)
         assert self.cache.resident_bytes == 0 and not self.store._pins, "space has leaked"
+        assert not self.cache._scans.pinned_bytes
 
 
 async def keep_reading(node: Node, has_faults: bool) -> None:

@@ -50,7 +50,7 @@ READS_AT_ONCE: Final = 4
 The limit is shared by all such requests. A request that runs alone reads one segment more.
 """
 TOGETHER_ATTEMPTS_MAX: Final = 4
-"""How often a read of all its segments at once starts again, if the file cache is shrinking files to make space."""
+"""How often a read of all its segments at once starts again, if the file cache is about to have more space."""
 THREADED_US_MIN: Final = 150.0
 """The cost above which a busy node moves a read to a thread, in microseconds.
 
@@ -183,7 +183,7 @@ class SealedReader:
             for _ in range(TOGETHER_ATTEMPTS_MAX):
                 with suppress(_NoSpaceError):
                     return await self._read_together(segments, new_plan, stage_name, started)
-                if not await self._loaded.file_cache.wait_for_shrinks():
+                if not await self._loaded.file_cache.wait_for_space():
                     break
             result: StartedRead = await self._read_in_turn([*segments, *growing], read, plan_of, stage_name)
             return result

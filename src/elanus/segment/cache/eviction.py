@@ -184,7 +184,7 @@ class EvictionPolicy:
 
     def choose_victims(
         self,
-        needed_bytes: int,
+        needed_bytes: float,
         demand: Demand,
         spared: Container[CachedSegmentFiles] = (),
         *,
@@ -234,11 +234,15 @@ class EvictionPolicy:
         return None
 
     @property
+    def overdraft_bytes(self) -> float:
+        return OVERDRAFT_SHARE * self._bytes_max
+
+    @property
     def room_bytes(self) -> float:
         """The free space, with the overdraft."""
         return self._bytes_max * (1 + OVERDRAFT_SHARE) - self._ledger.resident_bytes
 
-    def can_overdraw(self, needed_bytes: int) -> bool:
+    def can_overdraw(self, needed_bytes: float) -> bool:
         return not needed_bytes or needed_bytes <= self.room_bytes
 
     def _choose_displaced(

@@ -17,7 +17,8 @@ A file of which a part is worth keeping is *shrunk* instead: a sparse copy of th
 2. A read that waits for space holds no view of any segment. So every read in flight finishes.
 3. All that such a read has missed so far is fetched together and pinned until the attempt ends. Each retry adds a
    file or a block, so the retries end however many other reads compete for space.
-4. Requests for space are served one at a time, in FIFO order.
+4. Requests for space are served one at a time, in FIFO order. Small fetches overtake a request that waits, but only
+   so many that it is served in the end. A scan first waits for its turn in `scans`, where it blocks no other read.
 5. What one read needs of one segment may exceed the limit. It is fetched once no other file is resident.
 """
 
@@ -51,11 +52,14 @@ from elanus.segment.cache.eviction import (
 )
 from elanus.segment.cache.files import CachedFile, CachedSegmentFiles, Demand
 from elanus.segment.cache.ledger import CacheLedger, CopyState, FileCopy, ReadAttempt
+from elanus.segment.cache.scans import ScanQueue
 
 R = TypeVar("R")
 
 PREFETCH_ROUNDS_MAX: Final = 8
 """How often a prefetch halves the cached blocks of other files to get its space, while reads fetch new ones."""
+OVERTAKING_SHARE: Final = 1 / 4
+"""The share of the capacity that small fetches may take ahead of one request for space, once no scan is in its way."""
 FILES_AT_ONCE: Final = 64
 """Files that one read fetches concurrently."""
 
@@ -79,7 +83,12 @@ class FileCache:
         """Total size of the files that are copied into process memory instead of being mapped."""
         self._fetch_count = 0
         """How often `try_fetch` has fetched."""
+        self._scan_count = 0
+        """How many of those fetches were scans."""
+        self._scans = ScanQueue(self._now_s)
         self._admission_lock = asyncio.Lock()
+        self._overtaken_bytes = 0
+        """What small fetches have taken ahead of the request that holds that lock."""
         self._changed = asyncio.Event()
 
     @property
@@ -110,6 +119,7 @@ class FileCache:
         """Unregister a read, which must no longer view any file, and release its pins."""
         ledger = self.ledger
         ledger.end_read(files, attempt)
+        self._scans.leave(attempt.scanned_bytes)
         if files.dropped:
             self.evict_dropped(files)
         if self._lender is not None:
@@ -128,8 +138,11 @@ class FileCache:
         attempts = list(map(self.ledger.begin_read, segments))
         before_bytes = self.resident_bytes
         fetches_before = self._fetch_count
+        scans_before = self._scan_count
         try:
             yield
+            if segments and self._scan_count == scans_before:
+                self._scans.note_other_read()
         finally:
             for files, attempt in zip(segments, attempts, strict=True):
                 self.end(files, attempt)
@@ -150,17 +163,45 @@ class FileCache:
         ledger = self.ledger
         demand, retired, foreign = ledger.split_miss(miss, segments)
         is_evicted = any(map(ledger.is_evicted, demand)) or any(ledger.current.get(one.file) is one for one in retired)
-        if foreign or is_evicted or self._admission_lock.locked():
+        if foreign or is_evicted:
             return False
         needed_bytes = self._total_growth(demand) + sum(_count_growth(*missed) for missed in retired.items())
         policy = self._policy
-        if needed_bytes <= self.bytes_max:
-            self._displace(policy.choose_victims(needed_bytes, demand, spared=segments))
-        if not policy.can_overdraw(needed_bytes):
+        is_small = needed_bytes <= policy.overdraft_bytes
+        if self._admission_lock.locked():
+            if not is_small or self._overtaken_bytes + needed_bytes > OVERTAKING_SHARE * self.bytes_max:
+                return False
+            self._overtaken_bytes += needed_bytes
+        if is_small and self._scans.pinned_bytes:
+            self._scans.note_other_read()
+        scanned_bytes = 0 if is_small else self._count_scanned(demand)
+        is_free = self.resident_bytes + needed_bytes <= self.bytes_max
+        if scanned_bytes and not self._scans.try_enter(scanned_bytes, self.bytes_max, is_free=is_free):
             return False
-        self._fetch_count += 1
-        await self._fetch_all(demand, retired)
-        return True
+        try:
+            if needed_bytes <= self.bytes_max:
+                self._displace(policy.choose_victims(needed_bytes, demand, spared=segments))
+            leaves_overdraft = scanned_bytes and self._scans.is_shared  # The other reads need it during the transfer.
+            if not policy.can_overdraw(needed_bytes + (policy.overdraft_bytes if leaves_overdraft else 0)):
+                return False
+            self._fetch_count += 1
+            self._scan_count += bool(scanned_bytes)
+            await self._fetch_all(demand, retired)
+            return True
+        finally:
+            self._scans.leave(scanned_bytes)
+
+    async def wait_for_space(self) -> bool:
+        """Wait for the shrinks, or else the requests for space, that may have failed `try_fetch`.
+
+        Return False if there are none. The caller must not be inside `reading`.
+        """
+        if await self.wait_for_shrinks():
+            return True
+        if not self._admission_lock.locked():
+            return False
+        async with self._admission_lock:
+            return True
 
     async def wait_for_shrinks(self) -> bool:
         """Wait until the files that are being shrunk now have freed their space. Return False if there are none.
@@ -211,12 +252,20 @@ class FileCache:
         self, files: CachedSegmentFiles, demand: Demand, *, only_if_free: bool = False
     ) -> ReadAttempt:
         """Fetch and pin the files (with `only_if_free`, those that fit) and register a read of their segment."""
-        async with self._admission_lock:
-            if only_if_free:
-                demand = self._fitting(demand)
-            else:
-                await self._free_space(demand)
+        scanned_bytes = 0 if only_if_free else self._count_scanned(demand)
+        if scanned_bytes:
+            await self._scans.enter(scanned_bytes, self.bytes_max)
+        try:
+            async with self._admission_lock:
+                if only_if_free:
+                    demand = self._fitting(demand)
+                else:
+                    await self._free_space(demand)
+        except BaseException:
+            self._scans.leave(scanned_bytes)
+            raise
         attempt = self.begin(files)
+        attempt.scanned_bytes = scanned_bytes
         self.ledger.pin(attempt, demand)
         try:
             await self._fetch_all(demand)
@@ -241,12 +290,17 @@ class FileCache:
 
     async def _free_space(self, demand: Demand) -> None:
         ledger = self.ledger
+        self._overtaken_bytes = 0
         while True:
             needed_bytes = self._total_growth(demand)
             # Waiting for another read's scan of a column costs less than losing the files that all reads need.
             pinned = [copy for file, copy in ledger.current.items() if ledger.is_pinned(file) and file not in demand]
             scanned_bytes = sum(count_spare_bytes(copy) for copy in pinned if rank_copy(copy) is Rank.VECTORS)
-            self._displace(self._policy.choose_victims(needed_bytes - scanned_bytes, demand))
+            if scanned_bytes:
+                self._overtaken_bytes = 0
+            # More may overtake before this space is free.
+            margin_bytes = min(self._overtaken_bytes, HEADROOM_SHARE * self.bytes_max)
+            self._displace(self._policy.choose_victims(needed_bytes + margin_bytes - scanned_bytes, demand))
             fits = self.resident_bytes + needed_bytes <= self.bytes_max
             is_alone = all(copy.file in demand and copy.state is not CopyState.RETIRED for copy in ledger.copies)
             if (fits or is_alone) and not any(map(ledger.is_evicted, demand)):
@@ -277,6 +331,12 @@ class FileCache:
         if self._block_cache is None or file.open_lazily is None or not file.may_be_sparse:
             return False
         return self._objects.local_path(file.ref.key) is None
+
+    def _count_scanned(self, demand: Demand) -> int:
+        """Return the size of the large files of which most is to be fetched."""
+        whole_bytes_max = self.thresholds.whole_file_bytes_max
+        large = (file for file in demand if file.absent_bytes and file.size_bytes > whole_bytes_max)
+        return sum(file.size_bytes for file in large if 2 * self._opened_bytes(file, demand[file]) > file.size_bytes)
 
     def _total_growth(self, demand: Demand) -> int:
         return sum(self._growth(file, blocks) for file, blocks in demand.items())

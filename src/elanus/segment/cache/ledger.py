@@ -83,6 +83,8 @@ class ReadAttempt:
 
     pinned: list[CachedFile[Any]] = field(default_factory=list)
     retired: list[FileCopy] = field(default_factory=list)
+    scanned_bytes: int = 0
+    """What it has been admitted for by `scans.ScanQueue`."""
 
 
 class SplitMiss(NamedTuple):

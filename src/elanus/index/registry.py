@@ -319,6 +319,12 @@ def has_compressed_postings(file: IndexFile) -> bool:
     return file.version == COMPRESSED_VERSION and file.resolved_type in _POSTINGS_TYPES
 
 
+def has_learned_postings(file: IndexFile) -> bool:
+    """Return whether an index file holds the plain postings of learned sparse vectors, in the current format."""
+    is_postings = file.resolved_type in _POSTINGS_TYPES and file.metric_type == Metric.IP
+    return is_postings and file.version == SparseInverted.file_version
+
+
 def resident_bytes(index_type: str, file_bytes: int, params: Mapping[str, str]) -> int:
     """Estimate the memory that an index uses when loaded and searched; see `contract.FileIndexType`."""
     return (_SCALARS.get(index_type) or _file_type(index_type)).resident_bytes(file_bytes, params)
@@ -400,7 +406,7 @@ def has_blocks(index: IndexFile) -> bool:
     if index.code_bytes:
         return True
     if index.resolved_type in _POSTINGS_TYPES:
-        return has_compressed_postings(index)
+        return has_compressed_postings(index) or has_learned_postings(index)
     return isinstance(_SCALARS.get(index.resolved_type) or _file_type(index.resolved_type), BlockIndexType)
 
 

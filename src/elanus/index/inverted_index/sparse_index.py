@@ -15,6 +15,8 @@ weights), and a `dim_max_score_ratio` below 1 lowers each dimension's score boun
 has no effect.
 
 If few rows pass the mask, they are looked up directly in each dimension's postings.
+
+Of a file that is partly cached, opening fetches the tables of the dimensions, and a search the postings of its terms.
 """
 
 from __future__ import annotations
@@ -108,8 +110,13 @@ class TermLists(NamedTuple):
 class PostingsIndex(InvertedIndex[TermLists]):
     """A memory-mapped inverted index of sparse vectors: for each dimension, the rows that have it and their weights."""
 
-    def __init__(self, data: memoryview) -> None:
+    def __init__(self, data: memoryview, file_blocks: FileBlocks | None = None) -> None:
+        """With `file_blocks`, the metric must be IP, and opening and searches may raise CacheMissError."""
         trailer = read_trailer(data)
+        self._file_blocks = file_blocks
+        """What verifies the postings; None once the whole file is verified."""
+        if file_blocks is not None:
+            _verify(file_blocks, [read_array(data, trailer, name) for name in _SECTIONS if name not in _BY_TERM])
         self._prunes = trailer.params["inverted_index_algo"] != "TAAT_NAIVE"
         self._is_negative = bool(trailer.params["is_negative"])
         self._dimensions, self._starts, self._blocks, rows, weights, maxima, self._dense, steps, codes, splits = (
@@ -186,9 +193,24 @@ class PostingsIndex(InvertedIndex[TermLists]):
             query_weights,
         )
 
+    def _prepare(self, queries: Sequence[TermLists]) -> None:
+        file_blocks = self._file_blocks
+        if file_blocks is None or file_blocks.is_verified(0, self.size_bytes):
+            self._file_blocks = None
+            return
+        postings = self._lists
+        arrays = []
+        for lists in queries:
+            for span in map(slice, lists.starts, lists.stops):
+                arrays += [postings.rows[span], postings.weights[span]]
+            arrays += [postings.codes[number] for number in lists.dense[lists.dense >= 0]]
+        _verify(file_blocks, arrays)
+
     def best(self, lists: TermLists, k: int, mask: RowMask | None, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
         if not len(lists.weights) or (mask is not None and not mask.count):
             return np.empty(0, np.float32), np.empty(0, np.int64)
+        if self._file_blocks is not None:
+            self._prepare([lists])
         dropped_count = int(scoring.dropped_share * len(lists.weights))
         heavy_lists = lists.only(mark_heaviest(lists.weights, dropped_count)) if dropped_count else lists
         if len(heavy_lists.weights) < len(lists.weights):
@@ -245,6 +267,13 @@ class PostingsIndex(InvertedIndex[TermLists]):
         return best.scores[0], best.rows[0]
 
 
+def _verify(blocks: FileBlocks, arrays: Sequence[np.ndarray]) -> None:
+    """Verify these views of a file. Raises one CacheMissError for all that is absent, and CorruptedError."""
+    starts = np.array([blocks.offset_of(array) for array in arrays if array.size], np.int64)
+    sizes = np.array([array.nbytes for array in arrays if array.size], np.int64)
+    blocks.verify_ranges(starts, starts + sizes)
+
+
 def as_scored(vectors: ScoredVectors, metric: Metric, params: SearchParams) -> ScoredVectors:
     """Return a sparse column wrapped so that it scores by BM25 if that is the `metric`, and otherwise unchanged."""
     if isinstance(vectors, SparseVectors) and metric is Metric.BM25:
@@ -256,6 +285,8 @@ _SECTIONS: Final = (
     *("dimensions", "starts", "blocks", "rows", "weights", "block_maxima"),
     *("dense", "steps", "codes", "splits"),
 )
+_BY_TERM: Final = ("rows", "weights", "codes")
+"""The sections of which a search reads only its terms' parts."""
 _TEXT_SECTIONS: Final = ("counts", "lengths")
 _NONE: Final = np.empty(0, np.float32)
 _NONE.flags.writeable = False  # like the sections, so that numba compiles only one signature
@@ -381,8 +412,16 @@ class SparseInverted(Declaration):
         return TextPostings(data) if is_compressed(data) else PostingsIndex(data)
 
     def open_blocks(self, data: memoryview, blocks: FileBlocks) -> VectorIndex:
-        """Open a BM25 index file with compressed posting lists. Each block is checksummed when it is first read."""
-        return TextPostings(data, blocks)
+        """Open a BM25 index with compressed posting lists, or an IP index. Blocks are verified as they are read.
+
+        An IP index that is all on this machine is verified now, which spares its searches the test.
+        """
+        if is_compressed(data):
+            return TextPostings(data, blocks)
+        if blocks.absent_bytes(0, len(data)):
+            return PostingsIndex(data, blocks)
+        blocks.verify(0, len(data))
+        return PostingsIndex(data)
 
 
 class SparseWand(SparseInverted):

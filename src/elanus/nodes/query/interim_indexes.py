@@ -18,11 +18,13 @@ from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.telemetry.profile import leave_profile
 from elanus.index.contract import ColdForm
 from elanus.index.graphs.interim_graph import estimate_graph_bytes, move_graph
+from elanus.index.registry import has_learned_postings
 from elanus.index.scan.interim import build_codes
 from elanus.index.vectors import Vectors
 from elanus.model.types import DataType, Metric
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
+from elanus.segment.cache.eviction import RESERVED_SHARE
 from elanus.segment.cache.files import CachedFile, CachedSegmentFiles
 from elanus.segment.interim_graphs import GraphKey, has_room_for_graph
 from elanus.segment.interim_index import build_interim_head
@@ -134,6 +136,7 @@ class InterimIndexes:
         """Keep quantized vectors in memory for indexes with repeated cache misses, and fetch the most used files."""
         leave_profile()
         optional_files = []
+        postings = []
         for segment_id, segment in list(self._loaded.segments.items()):
             for index in segment.entry.indexes:
                 file = segment.indexes.get(index.field_id)
@@ -146,6 +149,11 @@ class InterimIndexes:
                     elif index.code_bytes and not segment.interim.has(index.field_id):
                         await file.files.read(partial(self._retain_codes, segment, index.field_id, file))
                 optional_files += _optional_files(segment, index.field_id, file)
+                if has_learned_postings(index) and _has_cold_form(file):
+                    postings.append(file)
+        # If they did not all fit, a whole one would displace the tables that each search needs of the others.
+        if sum(file.size_bytes for file in postings) <= (1 - RESERVED_SHARE) * self._loaded.file_cache.bytes_max:
+            optional_files += postings
         while await self._loaded.file_cache.prefetch_hottest(optional_files):
             for segment in self._loaded.segments.values():
                 self._loaded.forget_plans(segment)  # Their costs assumed that the file was absent.

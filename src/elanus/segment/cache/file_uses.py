@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Final
 
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.graphs.cold_graph import estimate_cold_bytes
 from elanus.index.registry import is_readable
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import SegmentEntry
+from elanus.model.types import DataType
 from elanus.segment.cache.files import CachedFile
+
+_FETCHED_BY_ROW: Final = frozenset({*DENSE_TYPES, DataType.SPARSE_FLOAT_VECTOR})
 
 
 def describe_uses(files: Iterable[CachedFile[Any]], entry: SegmentEntry, schema: CollectionSchema) -> None:
@@ -19,7 +22,7 @@ def describe_uses(files: Iterable[CachedFile[Any]], entry: SegmentEntry, schema:
     code_bytes = {}
     for index in filter(is_readable, entry.indexes):
         field = schema.field_by_id(index.field_id)
-        if field is None or field.data_type not in DENSE_TYPES or index.field_id not in entry.vectors:
+        if field is None or field.data_type not in _FETCHED_BY_ROW or index.field_id not in entry.vectors:
             continue
         read_by_row.add(entry.vectors[index.field_id])
         if index.code_bytes:

@@ -77,6 +77,7 @@ EXCERPTS: Final[dict[str, Sequence[Excerpt]]] = {
     ],
     "bench.parts.tenants": [Excerpt(rows=r"Top 10 of|10 documents \||10 of")],
     "bench.parts.tiered_storage --brief": [Excerpt(rows=r".*\| (hybrid|beside|one hot|\d+ small)", omitted="Hedges")],
+    "bench.parts.tiered_storage --only-larger": [Excerpt(omitted="Hedges")],
     "bench.parts.tiered_storage": [Excerpt(rows=r"0\.[81]: .*\| (plain|1 in 300)", omitted="Hedges")],
     "bench.parts.vectordbbench": [Excerpt(".* x 768", omitted="… CPU s")],
 }

@@ -5,6 +5,9 @@ size of cache it gets new query nodes, whose requests are counted once their cac
 LanceDB searches the same rows in the same bucket, with as much memory for its index cache, and with the fewest probes
 that reach the recall. The exit code is 0 if the recall held, the caches kept to their limit, and no process was killed.
 
+Further rows have larger searches, a top 10 beside a search iterator, and two stores with caches of their own: learned
+sparse vectors, and 64 segments. `--only-larger` measures just these, and the plain top 10.
+
 It takes about an hour. `--brief` takes three minutes, with 90 MiB.
 """
 
@@ -16,7 +19,8 @@ import statistics
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -30,6 +34,7 @@ import elanus
 from bench.cold.cluster import Cluster
 from bench.cold.corpus import LISTS, TENANTS, Corpus, K
 from bench.cold.lance_peer import LancePeer, start_peer
+from bench.cold.special_stores import SPARSE_ENTRIES, SPARSE_QUERY_TERMS, draw_sparse, fill_segments, find_sparse_truth
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.support.environment import compile_kernel
 from bench.support.latency_proxy import Traffic
@@ -49,14 +54,28 @@ HEATING_ROUNDS: Final = 24
 """A file displaces others once it is used four times as often, and those have been searched in seven rounds."""
 WRITTEN_ROWS_PER_S: Final = 100
 HOT_PARTITION: Final = 3
+EXCLUDED_ROWS: Final = 200
+"""The nearest rows that the `range_filter` excludes."""
+MEMBER_RANK_MAX: Final = 256
+"""A group that need not be full has its members among this many nearest rows."""
+BLOCKS_BYTES_MAX: Final = 300_000
+"""Beside an iterator, a smaller request counts as a search's."""
+COLUMN_S: Final = 2.0
+"""Beside an iterator, the link is so slow that a segment's vectors take this long, as large ones do on a fast link."""
+SPARSE_SHARE, SPARSE_SEGMENTS, SPARSE_SEGMENT_ROWS = 0.2, 4, 6000
+MANY_SHARE, MANY_SEGMENTS, MANY_SEGMENT_ROWS = 0.5, 64, 1100
 
 
 class Search(NamedTuple):
-    """One query with its filter, and the keys of its true top K."""
+    """One query with its filter and further options, and the keys of its true hits.
 
-    vector: np.ndarray
+    Of several queries, the keys of the i-th are increased by i times the number of rows.
+    """
+
+    vector: Any
     filter: str
     truth: np.ndarray
+    options: Mapping[str, Any] = {}
 
 
 class Figures(NamedTuple):
@@ -71,7 +90,9 @@ class Figures(NamedTuple):
 
     def as_cells(self) -> list[str]:
         recall = "" if np.isnan(self.recall) else f"{self.recall:.3f}"
-        costs = f"{self.gets:,.0f}", f"{self.mib:.1f}", f"{self.round_trips:.0f}", f"{self.hedges:.1f}"
+        round_trips = "" if np.isnan(self.round_trips) else f"{self.round_trips:.0f}"
+        mib = f"{self.mib:.2f}" if 0 < self.mib < 0.1 else f"{self.mib:.1f}"
+        costs = f"{self.gets:,.0f}", mib, round_trips, f"{self.hedges:.1f}"
         return [*costs, f"{self.latency_ms:,.0f}", recall]
 
 
@@ -89,11 +110,31 @@ class Workload:
         self.beside_writes = self._draw([("", keys >= 0)] * count)
         self.hot = self._draw([("", keys * SEGMENTS // corpus.row_count == HOT_PARTITION)] * count)
         self.warming = self._draw([("", keys >= 0)] * count)
+        self.beside_iterator = self._draw([("", keys >= 0)] * count)
         self.texts = [text.partition(". ")[0] for text in next(corpus.batches())["text"][:count].to_pylist()]
 
     def draw_unchecked(self, count: int) -> list[Search]:
         """Return searches whose recall is not measured."""
         return [Search(vector, "", np.empty(0)) for vector in self._corpus.draw_vectors(next(self._seeds), count)]
+
+    def draw_larger(self, count: int) -> dict[str, list[Search]]:
+        """Return this many searches of each kind that is larger than a top K."""
+        vectors = self._corpus.draw_vectors(next(self._seeds), count * (4 + K))
+        kinds = defaultdict[str, list[Search]](list)
+        for own in np.split(vectors, count):
+            scores = self._corpus.score(own)
+            order = np.argsort(-scores, axis=1)
+            kinds["top 100"].append(Search(own[0], "", order[0, :100], {"limit": 100}))
+            truth = order[4:, :K] + self._corpus.row_count * np.arange(K)[:, None]
+            kinds["ten queries"].append(Search(own[4:], "", truth.ravel()))
+            for line, (label, size) in enumerate([("ten groups", 1), ("ten groups of three", 3)], 1):
+                options = {"group_by_field": "tenant", "group_size": size}
+                kinds[label].append(Search(own[line], "", _find_groups(order[line, :MEMBER_RANK_MAX], size), options))
+            boundary = float(scores[3, order[3, EXCLUDED_ROWS - 1 : EXCLUDED_ROWS + 1]].mean())
+            options = {"search_params": {"params": {"radius": -1.0, "range_filter": boundary}}}
+            truth = order[3, EXCLUDED_ROWS : EXCLUDED_ROWS + K]
+            kinds[f"range_filter past {EXCLUDED_ROWS} rows"].append(Search(own[3], "", truth, options))
+        return kinds
 
     def _draw(self, filters: Sequence[tuple[str, np.ndarray]]) -> list[Search]:
         vectors = self._corpus.draw_vectors(next(self._seeds), len(filters))
@@ -102,6 +143,14 @@ class Workload:
             Search(vector, text, np.argpartition(np.where(passes, -line, np.inf), K)[:K])
             for vector, line, (text, passes) in zip(vectors, scores, filters, strict=True)
         ]
+
+
+def _find_groups(nearest: np.ndarray, size: int) -> np.ndarray:
+    """Return the best `size` keys of each of the best K tenants among the `nearest` keys."""
+    groups = defaultdict[int, list[int]](list)
+    for key in nearest.tolist():
+        groups[key % TENANTS].append(key)
+    return np.concatenate([keys[:size] for keys in groups.values()][:K])
 
 
 def create_collection(client: Any, name: str, dimension: int) -> None:
@@ -146,13 +195,13 @@ class Benchmark:
         while any(client.describe_index(LARGE, name)["pending_index_rows"] for name in client.list_indexes(LARGE)):
             time.sleep(1)
 
-    def measure_store(self, source: Path) -> int:
-        """Return the bytes of the large collection's files that searches may read, by loading them all."""
+    def measure_store(self, source: Path, name: str = LARGE) -> int:
+        """Return the bytes of a collection's files that searches may read, by loading them all."""
         self._cluster.replace_query_nodes(1, source, 1 << 40)
         with self._cluster.proxy.record(0, DATA_PATHS) as traffic:
-            self._client.load_collection(LARGE, timeout=TIMEOUT_S)
+            self._client.load_collection(name, timeout=TIMEOUT_S)
             self._wait_until_quiet()
-        self._client.release_collection(LARGE)
+        self._client.release_collection(name)
         return round(1e6 * traffic.mb)
 
     def measure_cache(self, source: Path, cache_bytes: int, node_count: int) -> Iterator[tuple[str, Figures]]:
@@ -163,7 +212,11 @@ class Benchmark:
         self._settle(partial(self._search, LARGE), workload.warming)
         for label, searches in self._list_filters():
             yield label, self._measure(partial(self._search, LARGE), searches)
-        if not self._options.only_filters:
+        if not (self._options.only_filters or self._options.brief):
+            for label, searches in workload.draw_larger(max(2, self._options.queries // 3)).items():
+                yield label, self._measure(partial(self._search, LARGE), searches)
+            yield "beside an iterator; the longest", self._measure_beside_iterator()
+        if not (self._options.only_filters or self._options.only_larger):
             hybrid = partial(self._search_hybrid, itertools.cycle(workload.texts))
             self._settle(hybrid, workload.draw_unchecked(self._options.queries))
             yield "hybrid, with texts", self._measure(hybrid, workload.draw_unchecked(self._options.queries))
@@ -194,7 +247,68 @@ class Benchmark:
 
     def _list_filters(self) -> list[tuple[str, list[Search]]]:
         workload = self._workload
-        return [("plain", workload.plain), ("a tenth passes", workload.tenth), ("1 in 300", workload.tenant)]
+        filters = [("plain", workload.plain), ("a tenth passes", workload.tenth), ("1 in 300", workload.tenant)]
+        return filters[:1] if self._options.only_larger else filters
+
+    def _measure_beside_iterator(self) -> Figures:
+        """Repeat a top K while an iterator reads its first page. The latency is the longest, and not the median."""
+        proxy = self._cluster.proxy
+        (first,) = self._workload.draw_unchecked(1)
+        self._settle(partial(self._search, LARGE), self._workload.draw_unchecked(self._options.queries))
+        searches = iter(self._workload.beside_iterator)
+        latencies_ms, recalls = [], []
+        hedges_before = self._cluster.count_hedges()
+
+        def search() -> None:
+            one = next(searches, None) or self._workload.draw_unchecked(1)[0]
+            begun_s = time.perf_counter()
+            keys = self._search(LARGE, one)
+            latencies_ms.append(1000 * (time.perf_counter() - begun_s))
+            if len(one.truth):
+                recalls.append(np.isin(one.truth, keys).mean())
+
+        proxy.link_bytes_per_s = 4 * self._corpus.dimension * self._corpus.row_count / SEGMENTS / COLUMN_S
+        with proxy.record(self._options.slowdown, DATA_PATHS) as traffic:
+            search()
+            with self._repeating(search, 0.1):
+                self._client.search_iterator(LARGE, [first.vector], K, anns_field="vector", timeout=TIMEOUT_S).next()
+        proxy.link_bytes_per_s = 0.0
+        count = len(latencies_ms)
+        blocks = Traffic(request for request in traffic if request.size_bytes < BLOCKS_BYTES_MAX)
+        hedges = (self._cluster.count_hedges() - hedges_before) / count
+        mib = blocks.mb * 1e6 / MIB / count
+        return Figures(len(blocks) / count - hedges, mib, np.nan, hedges, max(latencies_ms), float(np.mean(recalls)))
+
+    def measure_special_stores(self, source: Path) -> Iterator[tuple[float, str, Figures]]:
+        """Write the stores of `special_stores`, and yield each cache's share, a label and the figures."""
+        client, count = self._client, self._options.queries
+        rng = np.random.default_rng(0)
+        sparse = [draw_sparse(rng, SPARSE_ENTRIES) for _ in range(SPARSE_SEGMENTS * SPARSE_SEGMENT_ROWS)]
+        fill_segments(client, "sparse", sparse, SPARSE_SEGMENTS)
+        queries = [draw_sparse(rng, SPARSE_QUERY_TERMS) for _ in range(2 * count)]
+        searches = [Search(query, "", find_sparse_truth(sparse, query)) for query in queries]
+        yield SPARSE_SHARE, "sparse vectors", self._measure_alone(source, "sparse", SPARSE_SHARE, searches)
+
+        def get(search: Search) -> list[int]:
+            return [row["id"] for row in client.get("sparse", search.truth.tolist()) if row["vector"]]
+
+        gets = [Search(None, "", np.array([key])) for key in rng.integers(len(sparse), size=count)]
+        yield SPARSE_SHARE, "a get of a sparse vector", self._measure(get, gets)
+        client.release_collection("sparse")
+
+        dense = self._corpus.draw_vectors(1, MANY_SEGMENTS * MANY_SEGMENT_ROWS)
+        fill_segments(client, "many", dense, MANY_SEGMENTS)
+        vectors = self._corpus.draw_vectors(2, 2 * count)
+        searches = [Search(vector, "", np.argsort(-(dense @ vector))[:K]) for vector in vectors]
+        yield MANY_SHARE, f"{MANY_SEGMENTS} segments", self._measure_alone(source, "many", MANY_SHARE, searches)
+        client.release_collection("many")
+
+    def _measure_alone(self, source: Path, name: str, share: float, searches: Sequence[Search]) -> Figures:
+        """Load a collection on a new query node. Half of the searches warm its cache, and the others are measured."""
+        self._cluster.replace_query_nodes(1, source, round(share * self.measure_store(source, name)))
+        self._client.load_collection(name, timeout=TIMEOUT_S)
+        self._settle(partial(self._search, name), searches[::2])
+        return self._measure(partial(self._search, name), searches[1::2])
 
     def _measure_small(self) -> Iterator[tuple[str, Figures]]:
         """Yield the latency in the small collections, and the requests for their files, while the large one is busy."""
@@ -214,8 +328,10 @@ class Benchmark:
             self._client.release_collection(name)
 
     def _search(self, name: str, search: Search, **options: Any) -> list[int]:
-        (hits,) = self._client.search(name, [search.vector], search.filter, K, anns_field="vector", **options)
-        return [hit["id"] for hit in hits]
+        vectors = list(search.vector) if np.ndim(search.vector) == 2 else [search.vector]
+        options = {"limit": K, **search.options, **options}
+        results = self._client.search(name, vectors, search.filter, anns_field="vector", **options)
+        return [hit["id"] + line * self._corpus.row_count for line, hits in enumerate(results) for hit in hits]
 
     def _search_hybrid(self, texts: Iterator[str], search: Search) -> list[int]:
         requests = [AnnSearchRequest([search.vector], "vector", {}, K), AnnSearchRequest([next(texts)], "terms", {}, K)]
@@ -275,7 +391,7 @@ class Benchmark:
                 begun_s = time.perf_counter()
                 keys = search(one)
                 latencies_ms.append(1000 * (time.perf_counter() - begun_s))
-            assert len(keys) == K
+            assert len(keys) >= min(K, len(one.truth) or K)
             traffics.append(traffic)
             recalls.append(np.isin(one.truth, keys).mean() if len(one.truth) else np.nan)
         hedges = (self._cluster.count_hedges() - hedges_before) / len(searches)
@@ -305,6 +421,7 @@ def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--queries", type=int, default=40, help="queries for each row of the table (%(default)s)")
     parser.add_argument("--slowdown", type=float, default=1.0, help="multiplies S3's latency (%(default)s)")
     parser.add_argument("--only-filters", action="store_true", help="only the plain and the filtered searches")
+    parser.add_argument("--only-larger", action="store_true", help="only the larger searches and the further stores")
     parser.add_argument("--previous", action="store_true", help="also the previous release, which writes the files")
     parser.add_argument("--no-peer", action="store_true", help="leave LanceDB out")
     parser.add_argument("--brief", action="store_true", help="90 MiB and one size of cache")
@@ -351,6 +468,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
                         faults.append("a query node was killed")
             for label, figures in benchmark.measure_peer(peer, cache_bytes) if peer else ():
                 print_row(f"{share}: LanceDB", label, *figures.as_cells())
+        if not (options.only_filters or options.brief):
+            for share, label, figures in benchmark.measure_special_stores(PACKAGE.parent):
+                print_row(f"{share}: Elanus", label, *figures.as_cells())
+                if figures.recall < RECALL_MIN:
+                    faults.append(f"the recall of '{label}' is {figures.recall:.3f}")
     for fault in faults:
         print(f"Failed: {fault}")
     return 1 if faults else 0

@@ -7,6 +7,7 @@ plan leaves the search to brute force, which every planner inherits from `IndexP
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
@@ -172,8 +173,14 @@ class Estimator(Protocol):
 
         Call it if even the worst candidate so far could be in the top k, since a row that was not fetched could be too.
         Pass None as `depth` if the quantized scores have proved too inaccurate. The result is then the final top k.
+        If `request.is_exact`, all codes should be compared, and no graph walked.
         """
         ...
+
+
+def find_margin(estimator: Estimator) -> float:
+    """Return how far an estimate may lag for a query of unit length, or NaN if the estimator states no `margin`."""
+    return float(getattr(estimator, "margin", math.nan))
 
 
 class IndexPlanner:

@@ -127,11 +127,12 @@ def _search_range(
         if not len(pending):
             return result
     rest = request.for_queries(request.queries[pending], k)
-    result.scores[pending], result.rows[pending] = _scan_range(planner, mask, rest)
+    result.scores[pending], result.rows[pending] = scan_range(planner, mask, rest)
     return result
 
 
-def _scan_range(planner: IndexPlanner, mask: RowMask | None, request: VectorSearch) -> BestRows:
+def scan_range(planner: IndexPlanner, mask: RowMask | None, request: VectorSearch) -> BestRows:
+    """Return the top k passing rows within the request's range, by brute force."""
     vectors = planner.vectors
     note_scan(SCAN, len(request.queries), vectors, mask)
     if not isinstance(vectors, Vectors):

@@ -23,7 +23,7 @@ from elanus.base.errors import InvariantError
 from elanus.base.mapped_pages import FEW_RANGES, MappedPages
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.thread_pools import thread_lock
-from elanus.index.contract import Floats, Rows
+from elanus.index.contract import Bools, Floats, Rows
 from elanus.model.types import Metric
 
 SAFE_SQUARE_MIN: Final = 1e-30
@@ -273,6 +273,10 @@ class Vectors:
     def measure_fetch(self, rows: Rows) -> FetchSize:
         """Return what reading the ascending `rows` would fetch from the object store now."""
         return FetchSize()
+
+    def mark_local(self, rows: Rows) -> Bools:
+        """Return which of `rows` are known to be on this node."""
+        return np.full(len(rows), self.is_local)
 
     def require(self, rows: Rows) -> None:
         """Prepare to read `rows`: prefetch them from disk, or raise one CacheMissError if any is not local."""

@@ -137,6 +137,10 @@ class BlockVerifier:
         """Return what `verify_ranges` would have to fetch."""
         return FetchSize()
 
+    def mark_local(self, starts: npt.NDArray[np.int64], stops: npt.NDArray[np.int64]) -> npt.NDArray[np.bool_]:
+        """Return which of these ranges are on this machine."""
+        return np.ones(len(starts), np.bool_)
+
     def is_verified(self, start: int, stop: int) -> bool:
         """Return whether `verify` would read nothing."""
         return self._pending.find(1, start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)) < 0

@@ -87,6 +87,13 @@ class SparseCopy(BlockVerifier):
         absent = np.flatnonzero(is_needed & self._is_pending).tolist()
         return FetchSize(len(_find_runs(absent)), BLOCK_BYTES * len(absent))
 
+    def mark_local(self, starts: npt.NDArray[np.int64], stops: npt.NDArray[np.int64]) -> npt.NDArray[np.bool_]:
+        firsts, lasts = starts // BLOCK_BYTES, (stops - 1) // BLOCK_BYTES
+        is_absent = self._is_pending[firsts]
+        for step in range(1, int((lasts - firsts).max(initial=0)) + 1):
+            is_absent |= self._is_pending[np.minimum(firsts + step, lasts)]
+        return ~is_absent
+
     def list_fetches(self) -> list[asyncio.Future[None]]:
         """Return the fetches in flight, which go on even if their callers are cancelled."""
         return list(dict.fromkeys(self._fetches.values()))

@@ -19,8 +19,9 @@ import numpy as np
 
 from elanus.base.runtime.offload import HIT_US
 from elanus.index.contract import BestRows, Floats, RowMask
+from elanus.index.known_scores import KnownScores
 from elanus.index.plans import VectorSearch
-from elanus.index.rescoring import EstimatedRows, rescore_queries
+from elanus.index.rescoring import EstimatedRows, RescoredRows, rescore_queries
 from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.scan.range_search import in_range
 from elanus.model.columns import Column, Rows
@@ -129,16 +130,28 @@ def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: 
     return Candidates(depth, scores, locations, elements, (source,), frontier)
 
 
-def rescore_sources(sources: Sequence[Source], estimates: Sequence[EstimatedRows], request: VectorSearch) -> Candidates:
+def rescore_sources(
+    sources: Sequence[Source],
+    estimates: Sequence[EstimatedRows],
+    request: VectorSearch,
+    known: KnownScores | None = None,
+) -> Candidates:
     """Return the `request.k` nearest rows of several segments by exact scores, plus the rows that tie with the k-th.
 
     `estimates[i]` has the rows of `sources[i]` with approximate scores. Those of the nearest rows that lie outside the
-    request's range become empty slots. Runs on any thread.
+    request's range become empty slots. Pass `known` if vectors must be fetched; the rows that are too near then do not
+    count among the k. Runs on any thread.
     """
+    radius = cast("float | None", request.params.get("radius"))
+    range_filter = None if known is None else cast("float | None", request.params.get("range_filter"))
+    rescored = rescore_queries(estimates, request.queries, request.k, request.metric, radius, range_filter, known)
+    return as_candidates(sources, rescored, request)
+
+
+def as_candidates(sources: Sequence[Source], rescored: Sequence[RescoredRows], request: VectorSearch) -> Candidates:
+    """Convert each query's nearest rows among the sources, which are all that reach some score, into `Candidates`."""
     depth = request.k
     metric = request.metric
-    radius = cast("float | None", request.params.get("radius"))
-    rescored = rescore_queries(estimates, request.queries, depth, metric, radius)
     scores, locations = empty_best_rows(len(rescored), max(1, *(len(line.rows) for line in rescored)), metric)
     positions = np.array([source.position for source in sources], np.int64)
     for number, line in enumerate(rescored):
@@ -149,7 +162,7 @@ def rescore_sources(sources: Sequence[Source], estimates: Sequence[EstimatedRows
         sign = np.float32(-1 if metric.larger_is_better else 1)
         worst = (sign * scores).max(axis=1, where=locations >= 0, initial=-_WORST)
         frontier = np.where((locations >= 0).sum(axis=1) < depth, np.nan, sign * np.nextafter(worst, _WORST))
-    if radius is not None:
+    if "radius" in request.params:
         locations[~in_range(scores, metric, request.params)] = -1
     return Candidates(depth, scores, locations, None, () if frontier is None else sources, frontier, are_rescored=True)
 

@@ -188,6 +188,11 @@ class TwoBitCodes:
                 return None
             needed = min(limit, CANDIDATES_STEP * needed)
 
+    @property
+    def margin(self) -> float:
+        """The calibrated margin, for a query of unit length."""
+        return self._margin
+
     def count_estimates(self, k: int) -> int:
         """Return how many of the best rows by their codes typically include the true best k, by the calibration."""
         return math.ceil(max(k, TYPICAL_K) * max(self._candidates_for_one, ESTIMATES_PER_HIT_MIN))

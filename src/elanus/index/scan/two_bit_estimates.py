@@ -31,6 +31,7 @@ class TwoBitEstimator:
         self._index = index
         self._codes = codes
         self.stored = stored
+        self.margin = codes.margin
 
     def plan(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
         count = min(self._codes.count_estimates(request.k), len(self.stored) if mask is None else mask.count)

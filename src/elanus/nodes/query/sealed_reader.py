@@ -1,7 +1,8 @@
 """Reads a query node's sealed segments, for a delegator in this process or in another.
 
 A read normally runs as one plan over all its segments, whose cache misses are fetched together. If the file cache
-cannot hold what the plan needs even after it has shrunk files, the read starts again and takes a few segments at a
+has no space for them, the read releases its files, waits, and runs a new plan. A search keeps the scores of the vectors
+that it has fetched, so it can fetch those a part at a time. If that does not help, the read takes a few segments at a
 time, so that few files are pinned. Each of those rescores its own candidates, which takes more requests.
 """
 
@@ -23,6 +24,7 @@ from elanus.base.telemetry.profile import record_apart, stage
 from elanus.expr import Filter, parse_filter_offloaded
 from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.index.effort import BACKGROUND
+from elanus.index.known_scores import KnownScores
 from elanus.model.errors import SegmentNotFoundError
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.nodes.protocols.contracts import SegmentRead
@@ -38,7 +40,7 @@ from elanus.search.parallel import Lanes
 from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, record_wait
 from elanus.search.plan.drivers import SEGMENT_US
 from elanus.search.plan.filtering import FilteredPlan
-from elanus.search.plan.searches import merged_on_node
+from elanus.search.plan.searches import SegmentSearchPlan, merged_on_node
 from elanus.segment.cache.files import CachedSegmentFiles
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
@@ -50,7 +52,7 @@ READS_AT_ONCE: Final = 4
 The limit is shared by all such requests. A request that runs alone reads one segment more.
 """
 TOGETHER_ATTEMPTS_MAX: Final = 4
-"""How often a read of all its segments at once starts again, if the file cache is about to have more space."""
+"""How often a read of all its segments at once starts again without a new score, if the cache may get space."""
 THREADED_US_MIN: Final = 150.0
 """The cost above which a busy node moves a read to a thread, in microseconds.
 
@@ -180,10 +182,18 @@ class SealedReader:
         """
         try:
             new_plan = partial(plan_of, [*segments, *growing], read)
-            for _ in range(TOGETHER_ATTEMPTS_MAX):
+            known = KnownScores()
+            futile_count = 0
+            while futile_count < TOGETHER_ATTEMPTS_MAX:
+                score_count = known.count
                 with suppress(_NoSpaceError):
-                    return await self._read_together(segments, new_plan, stage_name, started)
-                if not await self._loaded.file_cache.wait_for_space():
+                    return await self._read_together(segments, new_plan, stage_name, started, known)
+                has_waited = await self._loaded.file_cache.wait_for_space()
+                if known.count > score_count:
+                    futile_count = 0
+                elif has_waited:
+                    futile_count += 1
+                else:
                     break
             result: StartedRead = await self._read_in_turn([*segments, *growing], read, plan_of, stage_name)
             return result
@@ -202,12 +212,13 @@ class SealedReader:
         new_plan: Callable[[], FilteredPlan[Any]],
         stage_name: str,
         started: list[FilteredPlan[Any]] | None,
+        known: KnownScores,
     ) -> StartedRead:
         """Read all segments together, so that all data missing from the file cache is fetched in one batch."""
         execution = self._execution
         cache = self._loaded.file_cache
         viewed = list(map(self._files_of, segments)) if cache.is_limited else []
-        fetch = partial(self._fetch, segments)
+        fetch = partial(self._fetch, segments, known)
         if started and False in map(_IS_RESIDENT, segments):  # A file that it views may have been evicted since.
             started.pop().abandon()
         with cache.reading(viewed):
@@ -219,15 +230,20 @@ class SealedReader:
                         return result
                     plan = new_plan()
                     plan.fetch = fetch
+                    if cache.is_limited and isinstance(plan, SegmentSearchPlan):
+                        plan.keep_scores_in(known)
                     return await finish(execution.start(plan, LoopBudget(execution.inline_us_max), stage_name))
                 except CacheMissError as miss:  # The merge missed between two of its steps.
                     await fetch(miss)
 
-    async def _fetch(self, segments: Sequence[SealedSegment], miss: CacheMissError) -> None:
+    async def _fetch(self, segments: Sequence[SealedSegment], known: KnownScores, miss: CacheMissError) -> None:
         record_wait(WaitReason.FILES)
-        if not await self._loaded.file_cache.try_fetch(list(map(self._files_of, segments)), miss):
+        cache = self._loaded.file_cache
+        try_fetch = cache.try_fetch_part if known.lacks_rows else cache.try_fetch
+        known.lacks_rows = False
+        if not await try_fetch(list(map(self._files_of, segments)), miss):
             raise _NoSpaceError
-        if self._loaded.file_cache.is_limited:
+        if cache.is_limited:
             for segment in segments:  # The costs of their plans assumed that these blocks were absent.
                 self._loaded.forget_plans(segment)
 

@@ -77,6 +77,7 @@ class GroupCollector:
 
     Use an instance once. Each item of `units` is a segment, or several that are searched together. If the search asks
     for certain groups only, `units` has just the rows of those groups, and `unmasked` has the rows of all groups.
+    `on_settled` is called with the last candidates of the queries whose groups have become certain.
     """
 
     def __init__(
@@ -87,12 +88,14 @@ class GroupCollector:
         unmasked: Sequence[Source],
         search_sources: SearchSources,
         larger_is_better: bool,
+        on_settled: Callable[[GroupSearch, Entries], None] | None = None,
     ) -> None:
         assert vector.grouping is not None
         self._readers = readers
         self._queries = vector.queries
         self._grouping = vector.grouping
         self._search_sources = search_sources
+        self._on_settled = on_settled
         self._finds_elements = units[0].sources[0].scorer.lists is not None
         unit_of = np.zeros(len(readers), np.int64)
         for number, unit in enumerate(units):
@@ -154,6 +157,9 @@ class GroupCollector:
                 first = concatenate_entries([first, (yield from self._score_duplicates(outcome.duplicates))])
                 waiting.append((first.take(np.isin(first.queries, entries.queries).nonzero()[0]), False))
                 continue
+            if self._on_settled is not None and outcome.hits is not None:
+                is_settled = np.isin(entries.queries, outcome.hits.queries)
+                self._on_settled(self._search, entries.take(np.flatnonzero(is_settled)))
             hits, entries, searches, _ = outcome
             if hits is not None:
                 parts.append(hits)

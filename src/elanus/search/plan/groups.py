@@ -7,14 +7,16 @@ recorded, and are searched later for a few queries at a time.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import starmap
 
 from msgspec.structs import replace
 
 from elanus.model.reads import Hits, ShardRead, VectorQuery
-from elanus.search.candidates import Source
+from elanus.search.candidates import Candidates, Source
 from elanus.search.grouping import collector
+from elanus.search.grouping.contenders import BoundedSearcher
 from elanus.search.grouping.rounds import Unit
 from elanus.search.merging.reduce import merging_us
 from elanus.search.plan.drivers import Steps, run_together
@@ -50,8 +52,52 @@ class GroupedSources:
             units.append(Unit(estimated, has_ties=True))
         if not held:
             return (yield from self._collect_in_turns(searcher, units, read))
+        if (known := searcher.find_known(estimated)) is None:
+            first = yield from held.take(searcher)
+            return (yield from self._new_collector(searcher, searcher.vector, units).collect(first))
+        estimates = [held.estimates.pop(source.position)[1] for source in estimated]
         first = yield from held.take(searcher)
-        return (yield from self._new_collector(searcher, searcher.vector, units).collect(first))
+        bounded = BoundedSearcher(searcher, self._list_estimated(), known)
+        start = partial(bounded.bound, estimated, estimates, searcher.request)
+        return (yield from self._collect_in_passes(searcher, searcher.vector, units, first, bounded, start))
+
+    def _collect_in_passes(
+        self,
+        searcher: SourceSearcher,
+        vector: VectorQuery,
+        units: Sequence[Unit],
+        exact: Sequence[Candidates],
+        bounded: BoundedSearcher,
+        start: Callable[[], Steps[Candidates]],
+    ) -> Steps[Hits]:
+        """Return the best groups if the last unit's vectors must be fetched; see `contenders`.
+
+        `exact` has the first candidates of the other units, and `start` gives those of the last.
+        """
+        while True:
+            first = [*exact, (yield from start())]
+            hits = yield from self._new_collector(searcher, vector, units, bounded).collect(first)
+            if not (yield from bounded.rescore(vector.queries)):
+                return hits
+
+    def _collect_turn(
+        self, searcher: SourceSearcher, vector: VectorQuery, units: Sequence[Unit], depths: Sequence[int]
+    ) -> Steps[Hits]:
+        """Search each unit to its depth for the queries of `vector`, and return their best groups."""
+        searches = [(unit.sources, vector.queries, depth) for unit, depth in zip(units, depths, strict=True)]
+        known = searcher.find_known(units[-1].sources) if units[-1].sources[0].is_estimated else None
+        if known is None:
+            first = yield from run_together(list(starmap(searcher.search, searches)))
+            return (yield from self._new_collector(searcher, vector, units).collect(first))
+        first = yield from run_together(list(starmap(searcher.search, searches[:-1])))
+        bounded = BoundedSearcher(searcher, self._list_estimated(), known)
+        start = partial(bounded.search, *searches[-1])
+        return (yield from self._collect_in_passes(searcher, vector, units, first, bounded, start))
+
+    def _list_estimated(self) -> list[Source]:
+        """Return a source of each segment in which some search may estimate scores."""
+        estimated = {one.position: one for one in (*self.unmasked.values(), *self.sources.values()) if one.is_estimated}
+        return [estimated[position] for position in sorted(estimated)]
 
     def _collect_in_turns(self, searcher: SourceSearcher, units: Sequence[Unit], read: ShardRead) -> Steps[Hits]:
         """Return the best groups, searching a few queries at a time. Raises RequestError if the hits are too many."""
@@ -63,9 +109,7 @@ class GroupedSources:
         hit_count = 0
         for start in range(0, len(searcher.vector.queries), turn_queries):
             vector = replace(searcher.vector, queries=searcher.vector.queries[start : start + turn_queries])
-            pairs = zip(units, depths, strict=True)
-            first = yield from run_together([searcher.search(unit.sources, vector.queries, k) for unit, k in pairs])
-            parts.append((yield from self._new_collector(searcher, vector, units).collect(first)))
+            parts.append((yield from self._collect_turn(searcher, vector, units, depths)))
             hit_count += len(parts[-1].scores)
             check_response_size(read, hit_count * hit_bytes)
         if len(parts) == 1:
@@ -74,11 +118,18 @@ class GroupedSources:
         return hits
 
     def _new_collector(
-        self, searcher: SourceSearcher, vector: VectorQuery, units: Sequence[Unit]
+        self,
+        searcher: SourceSearcher,
+        vector: VectorQuery,
+        units: Sequence[Unit],
+        bounded: BoundedSearcher | None = None,
     ) -> collector.GroupCollector:
         unmasked = [self.unmasked[position] for position in sorted(self.unmasked)]
         larger_is_better = searcher.request.metric.larger_is_better
-        return collector.GroupCollector(searcher.readers, vector, units, unmasked, searcher.search, larger_is_better)
+        new_collector = partial(collector.GroupCollector, searcher.readers, vector, units, unmasked)
+        if bounded is None:
+            return new_collector(searcher.search, larger_is_better)
+        return new_collector(bounded.search, larger_is_better, bounded.note_settled)
 
 
 def must_take_turns(searcher: SourceSearcher) -> bool:

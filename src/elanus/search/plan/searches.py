@@ -22,6 +22,7 @@ from elanus.base.runtime.offload import LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, parse_filter
 from elanus.index.contract import RowMask
+from elanus.index.known_scores import KnownScores
 from elanus.index.planner import VectorSearch
 from elanus.index.plans import IndexPlanner
 from elanus.index.post_filter import as_planning
@@ -123,6 +124,10 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         weighted = apply_idf(self.read, statistics.read, [result]).vector
         assert weighted is not None
         self._use_vector(weighted)
+
+    def keep_scores_in(self, known: KnownScores) -> None:
+        """Share the scores of fetched vectors with other plans of the same read and segments."""
+        self._searcher.known = known
 
     def abandon(self) -> None:
         super().abandon()

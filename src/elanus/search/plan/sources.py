@@ -20,6 +20,7 @@ from elanus.base.runtime.offload import HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.index.contract import BestRows
 from elanus.index.effort import apply_effort, plan_with_effort
+from elanus.index.known_scores import KnownScores
 from elanus.index.planner import VectorSearch, VectorSearchPlan
 from elanus.index.range_plans import RANGE_FACTORS, SHALLOW_DEPTHS
 from elanus.index.rescoring import READ_ROW_US, EstimatedRows
@@ -27,6 +28,7 @@ from elanus.index.splitting import split_search
 from elanus.model.reads import VectorQuery
 from elanus.search.candidates import Candidates, Source, locate_nearest, rescore_sources
 from elanus.search.cutoffs import ScoreFloor
+from elanus.search.locations import ROW_BITS
 from elanus.search.plan.drivers import SEGMENT_US, Steps, run_together
 from elanus.search.profiling import note_vector_search
 from elanus.segment.reader import SegmentReader
@@ -48,6 +50,8 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
     request: VectorSearch
     threads: int
     count_idle_threads: Callable[[], int] | None
+    known: KnownScores | None = None
+    """The scores of fetched vectors, from this plan and the read's earlier ones."""
     _floor: ScoreFloor | None = None
     _first_queries: dict[int, VectorSearch] = {}
     """For merged searches, by k: the request for the first query alone, by which each segment's search is planned."""
@@ -149,25 +153,40 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
             is_far = is_range and request.k > RANGE_FACTORS[-1] * self.vector.k
             planner = source.scorer.planner.index_planner
             if is_far or planner.prefers_direct_fetch(request, source.mask, len(self.readers)):
-                return EstimatedRows(codes.stored, (yield from self.score(source, request, _NO_BUDGET)))
+                nearest = yield from self.score(source, request, _NO_BUDGET)
+                return EstimatedRows(codes.stored, nearest, first_location=source.position << ROW_BITS)
         if is_range:
             # A range often has far fewer rows than its limit. Rescoring asks for more if not.
             request = request.for_queries(request.queries, min(request.k, SHALLOW_DEPTHS[0]))
+        return (yield from self.search_codes(source, request))
+
+    def search_codes(self, source: Source, request: VectorSearch) -> Steps[EstimatedRows]:
+        """Like `estimate`, but never read the vectors instead."""
+        codes = source.scorer.codes
+        assert codes is not None
         request = apply_effort(source.scorer.planner.index, request)
         with stage("vector_search", k=request.k) as span:
             if span is not None:
                 note_vector_search(span, self.readers[source.position], self.vector, source.scorer.vector_index)
             plan = codes.plan(request, source.mask)
             estimates: BestRows = yield SEGMENT_US + plan.cost_us, partial(plan.run, request)
-        return EstimatedRows.of(codes, estimates, request, source.mask)
+        return EstimatedRows.of(codes, estimates, request, source.mask, source.position << ROW_BITS)
+
+    def find_known(self, sources: Sequence[Source]) -> KnownScores | None:
+        """Return the read's scores so far if some of these sources' vectors must be fetched, and otherwise None."""
+        if all(source.scorer.codes is None or source.scorer.codes.stored.is_local for source in sources):
+            return None
+        self.known = self.known or KnownScores()
+        return self.known
 
     def rescore(
         self, sources: Sequence[Source], estimates: Sequence[EstimatedRows], request: VectorSearch
     ) -> Steps[Candidates]:
         """Return the top k rows of several segments by exact scores. `estimates[i]` belongs to `sources[i]`."""
         cost_us = READ_ROW_US * sum(estimated.best.rows.size for estimated in estimates)
+        known = self.find_known(sources)
         with stage("rescore", segments=len(sources)):
-            candidates: Candidates = yield cost_us, partial(rescore_sources, sources, estimates, request)
+            candidates: Candidates = yield cost_us, partial(rescore_sources, sources, estimates, request, known)
         return candidates
 
     def _estimate_and_rescore(self, sources: Sequence[Source], request: VectorSearch) -> Steps[Candidates]:

@@ -168,12 +168,12 @@ class FileCache:
         needed_bytes = self._total_growth(demand) + sum(_count_growth(*missed) for missed in retired.items())
         policy = self._policy
         is_small = needed_bytes <= policy.overdraft_bytes
-        if self._admission_lock.locked():
+        if is_small and self._scans.pinned_bytes:
+            self._scans.note_other_read()
+        if self._admission_lock.locked():  # Rule 4.
             if not is_small or self._overtaken_bytes + needed_bytes > OVERTAKING_SHARE * self.bytes_max:
                 return False
             self._overtaken_bytes += needed_bytes
-        if is_small and self._scans.pinned_bytes:
-            self._scans.note_other_read()
         scanned_bytes = 0 if is_small else self._count_scanned(demand)
         is_free = self.resident_bytes + needed_bytes <= self.bytes_max
         if scanned_bytes and not self._scans.try_enter(scanned_bytes, self.bytes_max, is_free=is_free):
@@ -181,8 +181,9 @@ class FileCache:
         try:
             if needed_bytes <= self.bytes_max:
                 self._displace(policy.choose_victims(needed_bytes, demand, spared=segments))
-            leaves_overdraft = scanned_bytes and self._scans.is_shared  # The other reads need it during the transfer.
-            if not policy.can_overdraw(needed_bytes + (policy.overdraft_bytes if leaves_overdraft else 0)):
+            if scanned_bytes and self._scans.is_shared:  # The other reads need the overdraft during its transfer.
+                needed_bytes += int(policy.overdraft_bytes)
+            if not policy.can_overdraw(needed_bytes):
                 return False
             self._fetch_count += 1
             self._scan_count += bool(scanned_bytes)
@@ -190,6 +191,27 @@ class FileCache:
             return True
         finally:
             self._scans.leave(scanned_bytes)
+
+    async def try_fetch_part(self, segments: Sequence[CachedSegmentFiles], miss: CacheMissError) -> bool:
+        """Like `try_fetch`, for a read that can use any of the missed blocks: fetch as many as fit.
+
+        So a large miss displaces little more than a small one.
+        """
+        missed = {source: blocks for source, blocks in miss.blocks.items() if isinstance(source, SparseCopy)}
+        policy = self._policy
+        if len(missed) < len(miss.blocks) or BLOCK_BYTES * sum(map(len, missed.values())) <= policy.overdraft_bytes:
+            return await self.try_fetch(segments, miss)
+        self._displace(policy.choose_victims(HEADROOM_SHARE * self.bytes_max, {}, spared=segments))
+        room_bytes = policy.room_bytes
+        if self._admission_lock.locked():
+            room_bytes = min(room_bytes, policy.overdraft_bytes)
+        left_count = int(room_bytes // BLOCK_BYTES)
+        part = {}
+        for source, blocks in missed.items():
+            if left_count > 0:
+                part[source] = set(sorted(blocks)[:left_count])
+                left_count -= len(blocks)
+        return bool(part) and await self.try_fetch(segments, CacheMissError(blocks=part))
 
     async def wait_for_space(self) -> bool:
         """Wait for the shrinks, or else the requests for space, that may have failed `try_fetch`.

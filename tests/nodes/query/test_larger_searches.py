@@ -1,0 +1,122 @@
+"""On a small cache, a larger search makes a few requests for each hit, and loses none."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from typing import Any
+
+import numpy as np
+import pytest
+
+from elanus.model.columns import Column
+from elanus.model.reads import Grouping, Hits
+from elanus.model.types import DataType
+from elanus.nodes.query.sealed_reader import SealedReader
+from elanus.search.grouping import collector
+from tests.nodes.query.test_small_cache import GROUP, KEYS, K, Node, _small_files
+
+__all__ = ["_small_files"]
+pytestmark = pytest.mark.extended
+
+
+async def search_counting(node: Node, numbers: np.ndarray, **options: Any) -> tuple[Hits, int]:
+    searching = asyncio.ensure_future(node.search(numbers, **options))
+    request_count = await node.count_requests(searching)
+    return searching.result(), request_count
+
+
+@pytest.mark.parametrize(("query_count", "k"), [(1, 100), (10, K)])
+def test_a_search_that_outgrows_the_overdraft_keeps_its_scores(
+    query_count: int, k: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = Node(0.12)
+    monkeypatch.setattr("elanus.index.rescoring.DIRECT_BYTES_FACTOR", 0)
+
+    async def scenario() -> None:
+        await node.settle()
+        monkeypatch.delattr(SealedReader, "_read_in_turn")
+        numbers = node.draw(query_count)
+        before_bytes = node.bucket.read_bytes
+        hits, request_count = await search_counting(node, numbers, k=k)
+        assert node.bucket.read_bytes - before_bytes > 0.5 * node.cache_bytes
+        assert request_count <= 7 * query_count * k
+        truth = node.data.truth(node.metric).ranking[numbers, :k]
+        assert np.mean(list(map(np.isin, truth, hits.keys.values.reshape(truth.shape)))) >= 0.98
+
+    node.play(scenario)
+
+
+@pytest.mark.parametrize("share", [0.5, 0.12])
+def test_pages_by_range_filter_lose_no_row(share: float) -> None:
+    node = Node(share)
+
+    async def scenario() -> None:
+        await node.settle()
+        numbers = node.draw()
+        keys = []
+        bound = 2.0
+        for _ in range(15):
+            hits = await node.search(numbers, k=20, radius=-2.0, range_filter=bound)
+            keys += hits.keys.values.tolist()
+            bound = float(hits.scores[-1])
+        scores = node.data.scores(node.metric)[numbers[0]]
+        assert set(KEYS[scores > bound + 1e-5]) <= set(keys) and len(set(keys)) > 250
+
+    node.play(scenario)
+
+
+MEMBER_RANK_MAX = 256
+"""A group that need not be full has at least its members among this many nearest rows."""
+GROUPINGS = {
+    "one": {},
+    "three": {"size": 3},
+    "strict": {"size": 3, "is_strict": True},
+    "among": {"size": 2, "is_strict": True, "among": Column(np.arange(0, 100, 3))},
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "share", "variant"),
+    [
+        *((name, 0.12, "") for name in GROUPINGS),
+        ("three", 0.5, ""),
+        ("strict", 0.12, "in turns"),
+        ("strict", 0.12, "few groups"),
+        ("strict", 0.45, "one cached segment"),
+    ],
+)
+def test_groups_have_their_best_members(name: str, share: float, variant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = Node(share)
+    grouping = Grouping(field_id=GROUP, data_type=DataType.INT64, **GROUPINGS[name])
+    tenant_count = 7 if variant == "few groups" else 100
+    passes = tenant_count > KEYS % 100
+    if grouping.among is not None:
+        passes &= np.isin(KEYS % 100, grouping.among.values)
+    if variant == "in turns":
+        monkeypatch.setattr(collector, "ENTRIES_MAX", 600)
+
+    def check_hits(number: int, keys: np.ndarray, scores: np.ndarray) -> None:
+        exact = node.data.scores(node.metric)[number]
+        ranking = KEYS[passes][np.argsort(-exact[passes])]
+        members = defaultdict[int, list[int]](list)
+        for key in ranking.tolist():
+            members[key % 100].append(key)
+        best = np.concatenate([own[: grouping.size] for own in members.values()][:K])
+        needed = best if grouping.is_strict or grouping.size == 1 else best[np.isin(best, ranking[:MEMBER_RANK_MAX])]
+        assert set(needed) <= set(keys) <= set(best)
+        assert scores == pytest.approx(exact[keys], abs=1e-5)
+
+    async def scenario() -> None:
+        await node.load()
+        for _ in range(12 if variant == "one cached segment" else 0):
+            await node.search(node.draw(), segments=(2,))
+            await asyncio.sleep(2)
+        for numbers in map(node.draw, (1, 1, 3)):
+            filter_text = f"tenant < {tenant_count}"
+            hits, request_count = await search_counting(node, numbers, grouping=grouping, filter_text=filter_text)
+            assert request_count <= 12 * len(numbers) * K * grouping.size
+            for number, line in zip(numbers, np.split(np.arange(len(hits.scores)), hits.counts.cumsum()), strict=False):
+                check_hits(number, hits.keys.values[line], hits.scores[line])
+
+    node.play(scenario)

@@ -347,19 +347,13 @@ class QueryRescorer:
         while self._read_due(is_due):
             with np.errstate(invalid="ignore"):
                 self._measure_errors(np.sort(self._exact))
-                margin = BEYOND_RANGE_ERROR_FACTOR * self._measure_lag(ceiling)
+                margin = BEYOND_RANGE_ERROR_FACTOR * self.error
                 while self._deepen_below(ceiling, self._guess_cutoff(ceiling) - margin):
                     pass
                 is_too_far = self._guesses + margin < self._guess_cutoff(ceiling)
                 is_too_near = self._guesses - TOO_NEAR_ERROR_FACTOR * self.error > ceiling
                 is_due = ~(is_too_far | is_too_near)
         return self._take((self._exact >= self._guess_cutoff(ceiling)) & (self._exact <= ceiling))
-
-    def _measure_lag(self, ceiling: np.float32) -> np.float32:
-        """Return the largest error of the rows whose estimates are in the range, or `error` if those are few."""
-        guesses = self._guesses[self._read]
-        errors = np.abs(self._exact - guesses)[~(guesses > ceiling)]
-        return np.float32(errors.max()) if len(errors) >= FIRST_ROWS_MIN else self.error
 
     def _guess_cutoff(self, ceiling: np.float32) -> np.float32:
         """Return the k-th best score up to `ceiling`, by the estimates of the rows that are not read yet."""

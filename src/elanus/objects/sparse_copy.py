@@ -31,6 +31,10 @@ T = TypeVar("T")
 
 RUN_BYTES_MAX: Final = 4 * MIB
 """Adjacent blocks share a request up to this size."""
+GAP_BLOCKS_MAX: Final = 8
+"""In a fetch of many blocks, a request also spans gaps up to this size, which cost less than another request."""
+GAPPED_BLOCKS_MIN: Final = 64
+"""The fewest blocks of such a fetch. The bytes of the gaps are dropped, so they take no cache space."""
 FILL_REQUESTS_MAX: Final = 16
 """Requests of all fills together. The rest of the window stays free for the blocks that reads wait for."""
 
@@ -170,7 +174,8 @@ class SparseCopy(BlockVerifier):
 
     async def _fetch_into(self, fetched: asyncio.Future[None], blocks: list[int]) -> None:
         try:
-            await self._source.window.map(self._fetch_run, _find_runs(blocks), lambda run: len(run) * BLOCK_BYTES)
+            runs = _find_runs(blocks, GAP_BLOCKS_MAX if len(blocks) >= GAPPED_BLOCKS_MIN else 0)
+            await self._source.window.map(self._fetch_run, runs, lambda run: len(run) * BLOCK_BYTES)
             settle(fetched, None)
         except ElanusError as error:
             settle(fetched, error)
@@ -180,11 +185,21 @@ class SparseCopy(BlockVerifier):
             settle(fetched, OutcomeUnknownError(f"fetching {self._key} was interrupted"))
 
     async def _fetch_run(self, run: range) -> None:
+        """Make those blocks of the run present that one fetch has claimed. The others are its gaps."""
         start, stop = self._span_of(run)
         data = await self._source.remote.get_range(self._key, start, stop - start)
-        async with self._source.reserve(len(data)):
-            await self._source.runtime.compute.run_io(self._write, run, data)
-        self._mark_present(run)
+        fetched = self._fetches[run.start]
+        parts = _find_runs(block for block in run if self._fetches.get(block) is fetched)
+
+        def write_parts() -> None:
+            for part in parts:
+                end = len(data) if part.stop == run.stop else part.stop * BLOCK_BYTES - start
+                self._write(part, data[part.start * BLOCK_BYTES - start : end])
+
+        async with self._source.reserve(min(len(data), BLOCK_BYTES * sum(map(len, parts)))):
+            await self._source.runtime.compute.run_io(write_parts)
+        for part in parts:
+            self._mark_present(part)
         self._source.on_growth(self)
 
     def _write(self, run: range, data: bytes) -> None:
@@ -212,11 +227,11 @@ class SparseCopy(BlockVerifier):
         return run.start * BLOCK_BYTES, min(run.stop * BLOCK_BYTES, len(self._body))
 
 
-def _find_runs(blocks: Iterable[int]) -> list[range]:
-    """Group ascending blocks into runs of adjacent ones."""
+def _find_runs(blocks: Iterable[int], gap_max: int = 0) -> list[range]:
+    """Group ascending blocks into runs, which span at most `gap_max` other blocks in a row."""
     runs: list[range] = []
     for block in blocks:
-        if runs and runs[-1].stop == block and len(runs[-1]) * BLOCK_BYTES < RUN_BYTES_MAX:
+        if runs and block - runs[-1].stop <= gap_max and len(runs[-1]) * BLOCK_BYTES < RUN_BYTES_MAX:
             runs[-1] = range(runs[-1].start, block + 1)
         else:
             runs.append(range(block, block + 1))

@@ -189,12 +189,9 @@ class SealedReader:
                 with suppress(_NoSpaceError):
                     return await self._read_together(segments, new_plan, stage_name, started, known)
                 has_waited = await self._loaded.file_cache.wait_for_space()
-                if known.count > score_count:
-                    futile_count = 0
-                elif has_waited:
-                    futile_count += 1
-                else:
+                if not (has_waited or known.count):
                     break
+                futile_count = 0 if known.count > score_count else futile_count + 1
             result: StartedRead = await self._read_in_turn([*segments, *growing], read, plan_of, stage_name)
             return result
         except ObjectNotFoundError as error:

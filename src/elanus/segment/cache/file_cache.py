@@ -257,7 +257,7 @@ class FileCache:
                     except CacheMissError as miss:
                         own, retired, foreign = self.ledger.split_miss(miss, [files])
                         traceback.clear_frames(miss.__traceback__)  # the frames may view evicted files
-                    used += [file for file in files.all if file.is_used and file.value is not None and file.may_leave]
+                    used += filter(self._is_worth_pinning, files.all)
                     for file, blocks in (*own.items(), *((copy.file, blocks) for copy, blocks in retired.items())):
                         missed.setdefault(file, set()).update(blocks)
                     if foreign or retired or not await self.try_extend(attempt, own):
@@ -265,6 +265,13 @@ class FileCache:
             finally:
                 self.end(files, attempt)
             retained += [await source.fetch(sorted(blocks)) for source, blocks in foreign.items()]
+
+    def _is_worth_pinning(self, file: CachedFile[Any]) -> bool:
+        """Return whether a scan pins this file beside its column. A whole graph can shrink, and still stay open."""
+        copy = self.ledger.current.get(file)
+        if copy is None or file.value is None or not file.may_leave:
+            return False
+        return file.is_used and rank_copy(copy) is not Rank.GRAPH
 
     async def warm(self, files: CachedSegmentFiles, demand: Demand) -> None:
         """Fetch those of a segment's files that fit without evicting others."""

@@ -176,6 +176,7 @@ class Benchmark:
         self._corpus = corpus
         self._options = options
         self._workload = Workload(corpus, options.queries)
+        self._column_bytes = 4 * corpus.dimension * corpus.row_count // SEGMENTS
         self._small_names = [f"small_{number}" for number in range(options.small)]
 
     def fill(self) -> None:
@@ -215,7 +216,8 @@ class Benchmark:
         if not (self._options.only_filters or self._options.brief):
             for label, searches in workload.draw_larger(max(2, self._options.queries // 3)).items():
                 yield label, self._measure(partial(self._search, LARGE), searches)
-            yield "beside an iterator; the longest", self._measure_beside_iterator()
+            if self._column_bytes < cache_bytes / node_count:  # A larger column exceeds the cache's limit.
+                yield "beside an iterator; the longest", self._measure_beside_iterator()
         if not (self._options.only_filters or self._options.only_larger):
             hybrid = partial(self._search_hybrid, itertools.cycle(workload.texts))
             self._settle(hybrid, workload.draw_unchecked(self._options.queries))
@@ -267,7 +269,7 @@ class Benchmark:
             if len(one.truth):
                 recalls.append(np.isin(one.truth, keys).mean())
 
-        proxy.link_bytes_per_s = 4 * self._corpus.dimension * self._corpus.row_count / SEGMENTS / COLUMN_S
+        proxy.link_bytes_per_s = self._column_bytes / COLUMN_S
         with proxy.record(self._options.slowdown, DATA_PATHS) as traffic:
             search()
             with self._repeating(search, 0.1):

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections import defaultdict
 from typing import Any
+from weakref import WeakSet
 
 import numpy as np
 import pytest
@@ -13,6 +15,7 @@ from elanus.model.columns import Column
 from elanus.model.reads import Grouping, Hits
 from elanus.model.types import DataType
 from elanus.nodes.query.sealed_reader import SealedReader
+from elanus.objects.sparse_copy import SparseCopy
 from elanus.search.grouping import collector
 from tests.nodes.query.test_small_cache import GROUP, KEYS, K, Node, _small_files
 
@@ -45,6 +48,29 @@ def test_a_search_that_outgrows_the_overdraft_keeps_its_scores(
         assert np.mean(list(map(np.isin, truth, hits.keys.values.reshape(truth.shape)))) >= 0.98
 
     node.play(scenario)
+
+
+def test_replaced_copies_are_unmapped_without_a_garbage_collection(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A deleted file takes disk space for as long as it is mapped."""
+    node = Node(0.12)
+    alive: WeakSet[SparseCopy] = WeakSet()
+    adopt_tail = SparseCopy.adopt_tail
+    monkeypatch.setattr(SparseCopy, "adopt_tail", lambda copy, start: alive.add(copy) or adopt_tail(copy, start))
+    monkeypatch.setattr("elanus.index.rescoring.DIRECT_BYTES_FACTOR", 0)
+    grouping = Grouping(field_id=GROUP, data_type=DataType.INT64, size=3, is_strict=True)
+
+    async def scenario() -> None:
+        await node.load()
+        for options in ({"k": 60}, {"grouping": grouping}, {"radius": -2.0, "range_filter": 0.5}):
+            await node.search(node.draw(3), **options)
+            await asyncio.sleep(1)
+            assert set(alive) <= {copy.sparse for copy in node.node._loaded.file_cache.ledger.copies}, options
+
+    gc.disable()
+    try:
+        node.play(scenario)
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("share", [0.5, 0.12])

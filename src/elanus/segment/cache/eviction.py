@@ -53,9 +53,9 @@ class Rank(IntEnum):
     GRAPH = 1
     """A graph's whole file. Without it a search reads more vectors, but still few."""
     SCANNED = 2
-    """What filters read, vectors that searches scan, and indexes that have no smaller form."""
+    """What filters read, vectors that searches scan, and whole indexes other than graphs."""
     BLOCKS = 3
-    """The recently read blocks of a file that has the rank `VECTORS` when it is whole."""
+    """The recently read blocks of a file of which searches read a few rows or posting lists."""
     CODES = 4
     """The two-bit codes of a graph's file, which every search of its segment needs."""
 
@@ -114,15 +114,16 @@ def is_much_colder(usage: Usage, other: Usage, now_s: float) -> bool:
 # --- what a copy is worth -------------------------------------------------------------------------------------------
 def rank_whole(file: CachedFile[Any]) -> Rank:
     """Return the file's rank once it is complete."""
-    if not file.has_useful_part or file.code_bytes >= file.size_bytes:
+    if not file.has_useful_part or file.is_postings or file.code_bytes >= file.size_bytes:
         return Rank.SCANNED
     return Rank.VECTORS if file.is_read_by_row else Rank.GRAPH
 
 
 def rank_copy(copy: FileCopy) -> Rank:
     """Return the rank of what the cache holds of a file."""
-    whole_rank = rank_whole(copy.file)
-    if whole_rank is Rank.VECTORS and copy.charged_bytes < copy.size_bytes:
+    file = copy.file
+    whole_rank = rank_whole(file)
+    if file.has_useful_part and file.is_read_by_row and copy.charged_bytes < file.size_bytes:
         return Rank.BLOCKS
     if whole_rank is Rank.GRAPH and not count_spare_bytes(copy):
         return Rank.CODES

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.graphs.cold_graph import estimate_cold_bytes
-from elanus.index.registry import is_readable
+from elanus.index.registry import has_learned_postings, is_readable
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import DataType
@@ -27,6 +27,8 @@ def describe_uses(files: Iterable[CachedFile[Any]], entry: SegmentEntry, schema:
         read_by_row.add(entry.vectors[index.field_id])
         if index.code_bytes:
             code_bytes[index.file] = estimate_cold_bytes(index.code_bytes, field.dimension)
+    postings = {index.file for index in entry.indexes if has_learned_postings(index)}
     for file in files:
-        file.is_read_by_row = file.ref in read_by_row
+        file.is_postings = file.ref in postings
+        file.is_read_by_row = file.is_postings or file.ref in read_by_row
         file.code_bytes = code_bytes.get(file.ref, 0)

@@ -62,6 +62,7 @@ class CachedFile(Generic[T]):
         "code_bytes",
         "data",
         "files",
+        "is_postings",
         "is_read_by_row",
         "is_used",
         "is_viewed",
@@ -93,6 +94,8 @@ class CachedFile(Generic[T]):
         self.may_be_sparse = ref.size_bytes > files.file_cache.thresholds.whole_file_bytes_max
         self.is_read_by_row = False
         """Whether searches read only a few rows of the file."""
+        self.is_postings = False
+        """Whether those rows are the posting lists of an index, of which each search reads several."""
         self.code_bytes = 0
         """The size of the part before a graph's footer that can serve its searches alone; 0 if there is none."""
         self.opening_blocks: set[int] = set()

@@ -130,7 +130,7 @@ def test_a_fetch_of_many_blocks_spans_small_gaps_without_caching_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("elanus.objects.sparse_copy.GAPPED_BLOCKS_MIN", 5)
-    blocks = [0, 1, 4, 13, 23, 25]
+    blocks = [0, 1, 4, 20, 37, 39]
 
     async def scenario(runtime: Runtime) -> None:
         remote, store, copy = await open_copy(runtime, tmp_path)
@@ -138,7 +138,7 @@ def test_a_fetch_of_many_blocks_spans_small_gaps_without_caching_them(
         await asyncio.gather(copy.fetch([2]), copy.fetch(blocks))
         assert remote.reads - reads_before == 1 + 2
         assert store.disk_bytes == copy.present_bytes == bytes_before + 7 * BLOCK_BYTES
-        starts = np.arange(30) * BLOCK_BYTES
+        starts = np.arange(50) * BLOCK_BYTES
         assert np.flatnonzero(copy.mark_local(starts, starts + BLOCK_BYTES)).tolist() == sorted([2, *blocks])
         assert np.flatnonzero(copy.mark_local(starts + 1, starts + 2 * BLOCK_BYTES + 1)).tolist() == [0]
         for span in (slice(block * BLOCK_BYTES, (block + 1) * BLOCK_BYTES) for block in blocks):

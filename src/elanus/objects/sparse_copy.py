@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 RUN_BYTES_MAX: Final = 4 * MIB
 """Adjacent blocks share a request up to this size."""
-GAP_BLOCKS_MAX: Final = 8
+GAP_BLOCKS_MAX: Final = 15
 """In a fetch of many blocks, a request also spans gaps up to this size, which cost less than another request."""
 GAPPED_BLOCKS_MIN: Final = 64
 """The fewest blocks of such a fetch. The bytes of the gaps are dropped, so they take no cache space."""

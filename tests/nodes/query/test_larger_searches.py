@@ -13,14 +13,17 @@ import pytest
 
 from elanus.model.columns import Column
 from elanus.model.reads import Grouping, Hits
-from elanus.model.types import DataType
+from elanus.model.types import DataType, Metric
 from elanus.nodes.query.sealed_reader import SealedReader
 from elanus.objects.sparse_copy import SparseCopy
 from elanus.search.grouping import collector
-from tests.nodes.query.test_small_cache import GROUP, KEYS, K, Node, _small_files
+from elanus.testing.conformance.distributions import CORPUS, Distribution
+from tests.nodes.query.test_small_cache import GROUP, KEYS, PLAIN, K, Node, _small_files
 
 __all__ = ["_small_files"]
 pytestmark = pytest.mark.extended
+
+EUCLIDEAN = next(distribution for distribution in CORPUS if distribution.metric is Metric.L2)
 
 
 async def search_counting(node: Node, numbers: np.ndarray, **options: Any) -> tuple[Hits, int]:
@@ -73,21 +76,22 @@ def test_replaced_copies_are_unmapped_without_a_garbage_collection(monkeypatch: 
         gc.enable()
 
 
-@pytest.mark.parametrize("share", [0.5, 0.12])
-def test_pages_by_range_filter_lose_no_row(share: float) -> None:
-    node = Node(share)
+@pytest.mark.parametrize(("share", "distribution"), [(0.5, PLAIN), (0.12, PLAIN), (0.12, EUCLIDEAN)])
+def test_pages_by_range_filter_lose_no_row(share: float, distribution: Distribution) -> None:
+    node = Node(share, distribution)
+    sign = 1 if node.metric.larger_is_better else -1
 
     async def scenario() -> None:
         await node.settle()
         numbers = node.draw()
         keys = []
-        bound = 2.0
+        bound = 2.0 if node.metric.larger_is_better else 0.0
         for _ in range(15):
-            hits = await node.search(numbers, k=20, radius=-2.0, range_filter=bound)
+            hits = await node.search(numbers, k=20, radius=-sign * 1e30, range_filter=bound)
             keys += hits.keys.values.tolist()
             bound = float(hits.scores[-1])
         scores = node.data.scores(node.metric)[numbers[0]]
-        assert set(KEYS[scores > bound + 1e-5]) <= set(keys) and len(set(keys)) > 250
+        assert set(KEYS[sign * (scores - bound) > 1e-5 * abs(bound)]) <= set(keys) and len(set(keys)) > 250
 
     node.play(scenario)
 

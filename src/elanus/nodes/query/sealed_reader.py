@@ -9,7 +9,6 @@ time, so that few files are pinned. Each of those rescores its own candidates, w
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final, TypeAlias, cast
@@ -71,7 +70,13 @@ _Planner: TypeAlias = "partial[FilteredPlan[Any]]"
 
 
 class _NoSpaceError(Exception):
-    """The file cache has no space for a read's missing data while the read pins the files of all its segments."""
+    """The file cache has no space for a read's missing data while the read pins the files of all its segments.
+
+    If `is_modest`, a little space would let the read progress.
+    """
+
+    def __init__(self, *, is_modest: bool) -> None:
+        self.is_modest = is_modest
 
 
 class SealedReader:
@@ -186,12 +191,14 @@ class SealedReader:
             futile_count = 0
             while futile_count < TOGETHER_ATTEMPTS_MAX:
                 score_count = known.count
-                with suppress(_NoSpaceError):
+                try:
                     return await self._read_together(segments, new_plan, stage_name, started, known)
-                has_waited = await self._loaded.file_cache.wait_for_space()
-                if not (has_waited or known.count):
-                    break
+                except _NoSpaceError as error:
+                    is_modest = error.is_modest
                 futile_count = 0 if known.count > score_count else futile_count + 1
+                has_waited = await self._loaded.file_cache.wait_for_space(frees_headroom=is_modest and futile_count > 0)
+                if futile_count and not has_waited:
+                    break
             result: StartedRead = await self._read_in_turn([*segments, *growing], read, plan_of, stage_name)
             return result
         except ObjectNotFoundError as error:
@@ -236,10 +243,10 @@ class SealedReader:
     async def _fetch(self, segments: Sequence[SealedSegment], known: KnownScores, miss: CacheMissError) -> None:
         record_wait(WaitReason.FILES)
         cache = self._loaded.file_cache
-        try_fetch = cache.try_fetch_part if known.lacks_rows else cache.try_fetch
-        known.lacks_rows = False
+        lacks_rows, known.lacks_rows = known.lacks_rows, False
+        try_fetch = cache.try_fetch_part if lacks_rows else cache.try_fetch
         if not await try_fetch(list(map(self._files_of, segments)), miss):
-            raise _NoSpaceError
+            raise _NoSpaceError(is_modest=lacks_rows or cache.is_modest(miss))
         if cache.is_limited:
             for segment in segments:  # The costs of their plans assumed that these blocks were absent.
                 self._loaded.forget_plans(segment)

@@ -213,15 +213,26 @@ class FileCache:
                 left_count -= len(blocks)
         return bool(part) and await self.try_fetch(segments, CacheMissError(blocks=part))
 
-    async def wait_for_space(self) -> bool:
+    def is_modest(self, miss: CacheMissError) -> bool:
+        """Return whether what a read has missed would fit the headroom and the overdraft."""
+        needed_bytes = sum(
+            self._opened_bytes(source, blocks) if isinstance(source, CachedFile) else BLOCK_BYTES * len(blocks)
+            for source, blocks in miss.blocks.items()
+        )
+        return needed_bytes <= (HEADROOM_SHARE + OVERDRAFT_SHARE) * self.bytes_max
+
+    async def wait_for_space(self, *, frees_headroom: bool = False) -> bool:
         """Wait for the shrinks, or else the requests for space, that may have failed `try_fetch`.
 
-        Return False if there are none. The caller must not be inside `reading`.
+        Return False if there are none. With `frees_headroom`, first evict what `try_fetch` had to spare, and return
+        True. The caller must not be inside `reading`.
         """
+        if frees_headroom:
+            self._displace(self._policy.choose_victims(HEADROOM_SHARE * self.bytes_max, {}))
         if await self.wait_for_shrinks():
             return True
         if not self._admission_lock.locked():
-            return False
+            return frees_headroom
         async with self._admission_lock:
             return True
 

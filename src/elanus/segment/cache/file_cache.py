@@ -29,6 +29,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final, TypeVar
 
 from elanus.base.cache_miss import CacheMissError
@@ -224,11 +225,12 @@ class FileCache:
     async def wait_for_space(self, *, frees_headroom: bool = False) -> bool:
         """Wait for the shrinks, or else the requests for space, that may have failed `try_fetch`.
 
-        Return False if there are none. With `frees_headroom`, first evict what `try_fetch` had to spare, and return
-        True. The caller must not be inside `reading`.
+        Return False if there are none. With `frees_headroom`, first evict what `try_fetch` had to spare, except
+        codes, and return True. The caller must not be inside `reading`.
         """
-        if frees_headroom:
-            self._displace(self._policy.choose_victims(HEADROOM_SHARE * self.bytes_max, {}))
+        if frees_headroom and not self._scans.pinned_bytes:  # A scan will free its own space.
+            victims = self._policy.choose_victims(HEADROOM_SHARE * self.bytes_max, {})
+            self._displace(takewhile(lambda copy: rank_copy(copy) is not Rank.CODES, victims))
         if await self.wait_for_shrinks():
             return True
         if not self._admission_lock.locked():

@@ -30,7 +30,7 @@ from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.queries import SegmentQueryPlan, TermCountPlan
 from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.cache.derived import DerivedCache
-from elanus.segment.cache.file_cache import CachedFile
+from elanus.segment.cache.files import CachedFile
 from elanus.segment.interim_graphs import InterimGraphs
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment, is_on_disk

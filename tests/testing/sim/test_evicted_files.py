@@ -23,7 +23,7 @@ from elanus.model.segment import FileRef
 from elanus.model.types import DataType
 from elanus.nodes.query.node import QueryNode
 from elanus.objects.sparse_copy import SparseCopy
-from elanus.segment.cache.file_cache import CachedFile, FileCache
+from elanus.segment.cache.ledger import CacheLedger, FileCopy
 from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.testing.fakes.small_cache import CachingRoles, OverwritingCache
 from elanus.testing.sim import scenario
@@ -148,14 +148,14 @@ def keep_damaged_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def free_files_under_readers(monkeypatch: pytest.MonkeyPatch) -> None:
-    remove = FileCache._remove
+    retire = CacheLedger.retire
 
-    def remove_now(cache: FileCache, file: CachedFile[Any]) -> None:
-        works, file.files.works = file.files.works, set()
-        remove(cache, file)
-        file.files.works = works
+    def free_now(ledger: CacheLedger, copy: FileCopy) -> None:
+        reads, ledger._reads = ledger._reads, {}
+        retire(ledger, copy)
+        ledger._reads = reads
 
-    monkeypatch.setattr(FileCache, "_remove", remove_now)
+    monkeypatch.setattr(CacheLedger, "retire", free_now)
 
 
 @pytest.mark.extended

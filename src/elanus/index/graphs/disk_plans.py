@@ -99,6 +99,7 @@ class GraphEstimator:
         self._index = index
         self._vectors = vectors
         self._has_kernel = graph is not None
+        self.margin = (graph or index.kernel_graph).margin
         self._planner: IndexPlanner
         if graph is None:
             self._planner = _FaissEstimatePlanner(cast("EstimableGraph", index), vectors)
@@ -113,7 +114,8 @@ class GraphEstimator:
     def search_deeper(self, mask: RowMask | None, request: VectorSearch, depth: int | None) -> BestRows:
         if depth is not None:
             deeper = request.for_queries(request.queries, depth)
-            return self.plan(deeper, mask).run(deeper)
+            plan = self._plan_uncached(deeper, mask, may_walk=False) if request.is_exact else self.plan(deeper, mask)
+            return plan.run(deeper)
         index = self._index
         vectors = self._vectors
         if not (vectors.is_local and self._has_kernel):  # A scan fetches only the passing rows, and a walk all.
@@ -123,11 +125,11 @@ class GraphEstimator:
         planner = KernelPlanner(index, vectors)
         return (planner.plan(request, mask) or planner.plan_scan(request, mask)).run(request)
 
-    def _plan_uncached(self, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+    def _plan_uncached(self, request: VectorSearch, mask: RowMask | None, *, may_walk: bool = True) -> VectorSearchPlan:
         planner = self._planner
         count = min(self._count_candidates(request.k), len(planner.vectors) if mask is None else mask.count)
         wider = request.for_queries(request.queries, count)
-        plan = planner.plan(wider, mask) or planner.plan_scan(wider, mask)
+        plan = (planner.plan(wider, mask) if may_walk else None) or planner.plan_scan(wider, mask)
         return VectorSearchPlan(plan.cost_us, lambda search: plan.run(search.for_queries(search.queries, count)))
 
 

@@ -193,6 +193,8 @@ class KernelGraph:
         self.has_links = fields["degree"] > 0
         self.has_codes = fields["encoding"] in (BYTES, TWO_BITS)
         self.has_two_bits = fields["encoding"] == TWO_BITS
+        self.margin = fields["step"] if fields["encoding"] == BYTES else math.nan
+        """About the largest error of an SQ8 score for a query of unit length; NaN for other codes."""
         self.walked_name = _CODE_NAMES.get(int(fields["encoding"]), "vectors")
         """The name, for profiles, of what a walk reads: SQ8 codes, two-bit codes or vectors."""
         self._scored: KernelGraph | None = None

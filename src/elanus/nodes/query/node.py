@@ -50,8 +50,8 @@ from elanus.objects.cache import CachedObjectStore
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.search.execute import SegmentExecutor
 from elanus.search.pending import StartedRead
-from elanus.segment.cache.file_cache import CachedSegmentFiles
 from elanus.segment.cache.file_uses import describe_uses
+from elanus.segment.cache.files import CachedSegmentFiles
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.storage import apply_deletes, fold_deletes, load_segment
 from elanus.segment.growing import GrowingReader

@@ -297,15 +297,20 @@ def open_vectors(data: memoryview | bytes, name: str) -> Column:
 def open_unverified_vectors(
     data: memoryview, name: str, verifier: BlockVerifier, thresholds: Thresholds = DEFAULT_THRESHOLDS
 ) -> Column:
-    """Like `open_vectors`. Dense vectors are verified as they are read, and others now."""
+    """Like `open_vectors`. Dense vectors, and sparse ones that are not all cached, are verified as they are read."""
     verifier.verify(0, _ARROW_HEAD_BYTES)
     array = _open_single_column(data, name, "vector")
-    if not pa.types.is_fixed_size_list(array.type):
+    is_remote_sparse = pa.types.is_large_binary(array.type) and array.buffers()[2].size and not verifier.is_complete
+    if not (is_remote_sparse or pa.types.is_fixed_size_list(array.type)):
         verifier.verify(0, len(data))
         return from_arrow(array)
     if array.null_count:
         bitmap = np.frombuffer(array.buffers()[0], np.uint8)
         verifier.verify(0, verifier.offset_of(bitmap) + bitmap.nbytes)
+    if is_remote_sparse:  # A null row has no entries, so the values need no copy without the nulls.
+        valid = np.asarray(array.is_valid()) if array.null_count else None
+        values = pa.Array.from_buffers(array.type, len(array), [None, *array.buffers()[1:]])
+        return mapped_column(values, verifier, valid, thresholds)
     column = from_arrow(array)
     return mapped_column(column.values, verifier, column.valid, thresholds)
 

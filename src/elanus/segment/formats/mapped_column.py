@@ -227,6 +227,11 @@ class MappedVectors(Vectors):
         starts = column.start + rows.astype(np.int64) * column.row_bytes
         return column.verifier.measure_fetch(starts, starts + column.row_bytes)
 
+    def mark_local(self, rows: Rows) -> Mask:
+        column = self.column
+        starts = column.start + rows.astype(np.int64) * column.row_bytes
+        return column.verifier.mark_local(starts, starts + column.row_bytes)
+
     def verify_all(self) -> None:
         self.column.verify_all()
 

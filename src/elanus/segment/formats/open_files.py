@@ -31,7 +31,7 @@ class FileHandle(Protocol[T_co]):
         ...
 
     def get(self) -> T_co:
-        """Return the opened file. Raises `file_cache.FileNotResidentError` if it is not resident."""
+        """Return the opened file. Raises `cache.files.FileNotResidentError` if it is not resident."""
         ...
 
     def request(self) -> None:

@@ -31,7 +31,7 @@ from elanus.objects.checksums import (
     write_with_block_checksums,
 )
 from elanus.objects.store import ObjectStore
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
+from elanus.segment.cache.files import CachedFile, CachedSegmentFiles
 from elanus.segment.deletes import Deletes, decode_deletes
 from elanus.segment.formats.deletion_vectors import read_deletion_vector
 from elanus.segment.formats.files import (

@@ -181,7 +181,7 @@ def check(condition: bool, message: str) -> None:
         raise InvariantError(message)
 
 
-QUOTED_CHARACTERS_MAX: Final = 8192
+QUOTED_CHARACTERS_MAX: Final = 1 << 16
 MESSAGE_CHARACTERS_MAX: Final = 1 << 18
 """The longest error message in a response. Many quote a name, which may be as long as a request."""
 

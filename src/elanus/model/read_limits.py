@@ -57,3 +57,11 @@ def claim_memory(memory: MemoryBudget, size_bytes: int, advice: str) -> Abstract
         return _UNCLAIMED
     check_request_bytes(memory, size_bytes, advice)
     return memory.claim(size_bytes)
+
+
+async def wait_and_claim(memory: MemoryBudget, size_bytes: int, advice: str) -> AbstractContextManager[None]:
+    """Like `claim_memory`, but wait for room. It is for the steps before a read's reservation."""
+    check_request_bytes(memory, size_bytes, advice)
+    if size_bytes > memory.step_bytes_max:
+        await memory.wait_for_room(size_bytes)
+    return claim_memory(memory, size_bytes, advice)

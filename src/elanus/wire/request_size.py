@@ -18,7 +18,7 @@ from elanus.base.chunked_numpy import weigh_marks
 from elanus.base.protobuf import NonCanonicalError, read_varint
 from elanus.base.runtime.cancellation import check_cancelled
 from elanus.base.runtime.interfaces import Runtime
-from elanus.model.read_limits import claim_memory
+from elanus.model.read_limits import wait_and_claim
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import messages
 
@@ -42,7 +42,7 @@ _FIXED_BYTES: Final = {reader.FIXED64: 8, reader.FIXED32: 4}
 
 
 async def claim_decoding(runtime: Runtime, data: bytes, estimate: Estimate) -> AbstractContextManager[None]:
-    """Return the claim on the memory of a decoded request. Raises as `claim_memory` does.
+    """Return the claim on the memory of a decoded request. Raises as `wait_and_claim` does.
 
     It is measured only if its size alone does not show that it is harmless.
     """
@@ -50,7 +50,7 @@ async def claim_decoding(runtime: Runtime, data: bytes, estimate: Estimate) -> A
     if _EXPANSION_MAX * len(data) <= memory.request_bytes_max // 4:
         return nullcontext()
     size_bytes = await runtime.compute.run(estimate, data, memory.request_bytes_max)
-    return claim_memory(memory, size_bytes, "send fewer values at once")
+    return await wait_and_claim(memory, size_bytes, "send fewer values at once")
 
 
 def estimate_json_bytes(data: bytes, bytes_max: int) -> int:

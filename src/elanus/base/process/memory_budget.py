@@ -181,9 +181,13 @@ class MemoryBudget:
         """Hold the working set of a request during the block, after waiting for room. Reserve once per request: a
         nested reservation can wait for its own parent. Raises MemoryFullError if there is no room in time."""
         if size_bytes > SMALL_REQUEST_BYTES:
-            await self._reads.wait_until(lambda: self.free_space(size_bytes, REQUEST_SHARE), size_bytes)
+            await self.wait_for_room(size_bytes)
         with self.charge(Consumer.REQUESTS, size_bytes):
             yield
+
+    async def wait_for_room(self, size_bytes: int) -> None:
+        """Wait in the queue of reads until this much fits. Raises MemoryFullError if it does not in time."""
+        await self._reads.wait_until(lambda: self.free_space(size_bytes, REQUEST_SHARE), size_bytes)
 
     @property
     def step_bytes_max(self) -> int:

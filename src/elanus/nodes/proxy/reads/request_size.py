@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Compute, Runtime
 from elanus.expr.filters import BYTES_PER_CHARACTER_MAX, estimate_parsed_bytes
-from elanus.model.read_limits import check_option_bytes, claim_memory
+from elanus.model.read_limits import check_option_bytes, wait_and_claim
 from elanus.model.read_shape import encode_shape
 from elanus.model.requests import HybridSearchRequest, QueryRequest, SearchRequest
 
@@ -35,7 +35,7 @@ async def run_by_size(compute: Compute, options: object, resolve: Callable[..., 
 async def claim_filters(
     runtime: Runtime, request: SearchRequest | HybridSearchRequest | QueryRequest
 ) -> AbstractContextManager[None]:
-    """Return the claim on the memory of the request's parsed filters. Raises as `claim_memory` does.
+    """Return the claim on the memory of the request's parsed filters. Raises as `wait_and_claim` does.
 
     They are measured only if their length alone does not show that they are harmless.
     """
@@ -43,7 +43,7 @@ async def claim_filters(
     if BYTES_PER_CHARACTER_MAX * sum(map(len, texts)) <= memory.step_bytes_max:
         return _UNCLAIMED
     size_bytes = await runtime.compute.run(_estimate_all, texts, memory.request_bytes_max)
-    return claim_memory(memory, size_bytes, "send a shorter filter")
+    return await wait_and_claim(memory, size_bytes, "send a shorter filter")
 
 
 def _list_filters(request: SearchRequest | HybridSearchRequest | QueryRequest) -> list[str]:

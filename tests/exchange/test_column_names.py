@@ -106,6 +106,22 @@ def test_a_collection_without_records_matches_by_order_and_shows_the_pairs(tmp_p
     assert list_places(later) == {"id": "id", "имя": "field", "скидка": "field_2", "цена": "field_3", "Year": "year"}
 
 
+def test_only_a_collection_with_records_keeps_an_ambiguous_name_as_a_key(tmp_path: Path) -> None:
+    first = plan(write_table(tmp_path / "a.csv", ["year"])).proposal
+    path = write_table(tmp_path / "a.csv", ["year", "Størrelse"])
+    assert list_places(plan(path, create(first)))["Størrelse"] == "Størrelse"
+    older = plan(path, create(first, records=False))
+    assert list_places(older)["Størrelse"] == "st_rrelse"
+    assert any("Størrelse → st_rrelse" in note for note in older.notes if as_note(note).is_warning)
+
+
+def test_other_brackets_find_the_same_field(tmp_path: Path) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", ["Størrelse (cm)", "Price ($)", "Price (€)"])).proposal)
+    later = plan(write_table(tmp_path / "a.csv", ["Price €", "Størrelse [cm]", "Price $"]), schema)
+    expected = {"Price €": "price_2", "Størrelse [cm]": "st_rrelse_cm", "Price $": "price"}
+    assert list_places(later) == {"id": "id", **expected}
+
+
 def test_the_dynamic_keys_of_a_wide_table_do_not_depend_on_its_order(tmp_path: Path) -> None:
     columns = [f"столбец {letter}{other}" for letter in "абв" for other in "абвгдежзиклмнопрстуфхцчшэ"]
     first = plan(write_table(tmp_path / "a.csv", columns))

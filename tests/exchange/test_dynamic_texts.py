@@ -68,9 +68,17 @@ def test_dynamic_columns_are_searched_after_every_kind_of_write(
 
 
 def test_a_field_without_words_carries_the_search(client: MilvusClient) -> None:
-    rows = [{"id": 1, "link": "https://example.org/1", "vector": [1, 2], "Product\nName\xa0:": "kettle"}]
+    rows = [{"id": 1, "link": "https://example.org/1", "Product\nName\xa0:": "kettle"}]
     elanus.import_table(client, "fruit", rows)
     assert find(client, "kettles") == [1]
+
+
+@pytest.mark.parametrize("row", [{"id": 1, "Product Name": "kettle"}, {"id": 1, "day": "05.01.2024"}])
+def test_vectors_without_words_are_searched_without_naming_their_field(
+    client: MilvusClient, row: dict[str, object]
+) -> None:
+    elanus.import_table(client, "fruit", [row | {"vector": [1, 2]}])
+    assert [hit["id"] for hit in client.search("fruit", [[1, 2]], consistency_level="Strong")[0]] == [1]
 
 
 def test_named_words_stay_as_they_are(client: MilvusClient, caplog: pytest.LogCaptureFixture) -> None:

@@ -166,6 +166,8 @@ def test_two_paths_of_one_directory_are_one_folder(uploads: Uploads, monkeypatch
     with monkeypatch.context() as patch:  # An earlier release stores the directory again.
         patch.setattr(sync.PassageStore, "list_directories", lambda _: set())
         uploads.load(directory)
+    assert uploads.load(former).deleted == 0, "the link may have led to another directory"
+    monkeypatch.setattr(folders, "_has_link", lambda _: False)
     assert uploads.load(former).deleted == 2 and len(uploads.bodies(directory)) == len(uploads.rows()) == 2
 
 

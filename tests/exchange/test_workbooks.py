@@ -90,7 +90,14 @@ def test_a_remark_alone_is_no_row_and_makes_no_total(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "above", [[["Report", "draft"]], [["Author", "Ann"], ["Team", "Sales"]], [["Report", "by Ann", "draft"], []]]
+    "above",
+    [
+        [["Report", "draft"]],
+        [["Author", "Ann"], ["Team", "Sales"]],
+        [["Report", "by Ann", "draft"], []],
+        [["Supplier list", "Purchasing", "Internal"]],
+        [[f"Detail {letter}", "Atlas"] for letter in "abcdef"],
+    ],
 )
 def test_titles_above_a_sparse_table_are_no_header(tmp_path: Path, above: list[list[str]]) -> None:
     header = ["code", "name", "note", "owner", "room"]

@@ -10,6 +10,7 @@ import re
 import unicodedata
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import filterfalse
 from pathlib import Path
 from typing import Final
 
@@ -84,7 +85,13 @@ class Spellings:
         ]
         if not found:
             self._identities[own] = identity
-        return sorted(found, key=lambda folder: folder != own) or [own]
+        first, *others = sorted(found, key=lambda folder: (folder != own, _has_link(folder))) or [own]
+        # The others' passages are deleted. A link may have pointed at another directory when those were written.
+        return [first, *filterfalse(_has_link, others)]
+
+
+def _has_link(path: str) -> bool:
+    return any(os.path.islink(part) for part in (Path(path), *Path(path).parents))
 
 
 def _identify(path: str) -> tuple[int, int] | None:

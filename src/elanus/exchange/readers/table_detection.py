@@ -31,6 +31,8 @@ _NUMBERED_COLUMNS_MIN: Final = 8
 _USUAL_SHARE, _NEARLY_ALL_SHARE = 0.5, 0.9
 """The shares of rows that fill a column which a header must name, if its rival looks like a header, and if not."""
 _TITLE_ROWS_MAX: Final = 5
+_BANNER_ROWS_MAX: Final = 10
+_LABEL_WORDS_MAX: Final = 3
 _YEAR: Final = re.compile(r"(1[89]|20)\d\d")
 
 
@@ -128,7 +130,7 @@ def _find_narrower_header(table: Sequence[tuple[int, list[str]]], fullest: int) 
     """
     rows = [cells for _, cells in table]
     may_be_header = _is_header(rows[fullest])
-    if not fullest or (may_be_header and _stands_out(table, fullest)):
+    if not fullest or (may_be_header and (_stands_out(table, fullest) or _has_labels(rows, fullest))):
         return fullest
     share = _USUAL_SHARE if may_be_header else _NEARLY_ALL_SHARE
     is_filled = np.array([[bool(cell) for cell in cells] for cells in rows])
@@ -151,6 +153,15 @@ def _stands_out(table: Sequence[tuple[int, list[str]]], position: int) -> bool:
     below = [row for _, row in table[position + 1 :]]
     samples = ([row[column] for row in below if row[column]][:10] for column, cell in enumerate(cells) if cell)
     return any(sample and all(map(_is_value, sample)) for sample in samples)
+
+
+def _has_labels(rows: Sequence[Sequence[str]], position: int) -> bool:
+    """Return whether an early row has short, distinct words without a gap, none of which recurs in its column."""
+    cells = rows[position][: _find_width(rows[position])]
+    if position > _BANNER_ROWS_MAX or len(set(cells) - {""}) < len(cells):
+        return False
+    are_short = all(len(cell.split()) <= _LABEL_WORDS_MAX for cell in cells)
+    return are_short and all(sum(row[column] == cell for row in rows) == 1 for column, cell in enumerate(cells))
 
 
 def fit_sheet(sheet: Block) -> tuple[Block, Layout]:

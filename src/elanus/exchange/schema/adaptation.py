@@ -8,7 +8,7 @@ import msgspec
 
 from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.readers.json_tables import list_names
-from elanus.exchange.schema.column_matching import find_positional, match_columns
+from elanus.exchange.schema.column_matching import has_records, match_columns
 from elanus.exchange.schema.column_names import field_names, find_ambiguous
 from elanus.exchange.schema.proposal import PLACEHOLDER, FieldProposal, Proposal, ProposalError, find_free_name
 from elanus.exchange.schema.survey import SurveyResult, find_surveys
@@ -115,9 +115,9 @@ def describe_field(field: FieldSchema, column: str) -> FieldProposal:
 
 
 def _name_dynamic_keys(schema: CollectionSchema, columns: Sequence[str]) -> dict[str, str]:
-    """Return each column's key. An ambiguous one keeps its own name, unless the collection's are numbered too."""
+    """Return each column's key. An ambiguous one keeps its own name, unless the collection has no records."""
     keys = field_names(columns)
-    if not find_positional(schema, match_columns(schema, columns), columns):
+    if has_records(schema):
         keys |= {column: column for column in find_ambiguous(columns)}
     return keys
 

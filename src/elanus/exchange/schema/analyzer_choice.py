@@ -105,6 +105,7 @@ _HASH: Final = re.compile(
 """A UUID, a hexadecimal digest, or a long run in which digits and letters alternate, such as a ULID."""
 _CODE: Final = re.compile(r"[^\W\d_]|^\d[\d./-]{3,}$")
 """Finds a letter, or matches a number that stayed text, such as 01234 or 46.17.2."""
+_DOTTED: Final = re.compile(r"[\d-]+[./][\d./-]*")
 
 
 class Wordiness(NamedTuple):
@@ -131,6 +132,11 @@ def are_hashes(texts: Sequence[str]) -> bool:
 def has_words_or_codes(texts: Sequence[str]) -> bool:
     """Return whether one of these values has a word or a code outside URLs and hashes."""
     return any(_CODE.search(_HASH.sub(" ", _URL.sub(" ", text.lower()))) for text in texts)
+
+
+def are_dotted_numbers(texts: Sequence[str]) -> bool:
+    """Return whether the only words or codes among these values are numbers with dots or slashes."""
+    return not has_words_or_codes([text for text in texts if not _DOTTED.fullmatch(_HASH.sub(" ", text))])
 
 
 def analyzer_parameters(name: str, *, folds_accents: bool) -> dict[str, Any]:

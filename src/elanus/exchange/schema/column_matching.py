@@ -6,6 +6,7 @@ changed records its column in its description, which every Milvus stores, and is
 
 from __future__ import annotations
 
+import re
 import unicodedata
 import zlib
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -19,6 +20,9 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 
 _RECORD: Final = "Imported from the column "
 """Begins the description of a field that records its column, so it must never change."""
+KEY_DESCRIPTION: Final = "The key of an imported row"
+"""Marks a collection that would record its columns, although none has needed it. It must never change."""
+_BRACKETS: Final = re.compile(r"[\s()\[\]{},:;]")
 RECORDED_CHARACTERS_MAX: Final = 500
 """A longer name is recorded by its beginning and a checksum."""
 _FROM_ADVICE: Final = Advice("; `from` in ", Option("schema"), " names each field's column")
@@ -32,8 +36,8 @@ def record_column(column: str) -> str:
 
 
 def has_records(schema: CollectionSchema) -> bool:
-    """Return whether one of the collection's fields records its column."""
-    return any(field.description.startswith(_RECORD) for field in schema.fields)
+    """Return whether the collection's fields record their columns, where their names differ."""
+    return any(field.description.startswith((_RECORD, KEY_DESCRIPTION)) for field in schema.fields)
 
 
 def match_columns(
@@ -59,7 +63,12 @@ def match_columns(
     match(lambda column: _fold(record_column(column)), lambda field: _fold(field.description))
     match(lambda column: column.strip().lower(), lambda field: field.name.lower())
     match(lambda column: derived.get(column, "").lower(), lambda field: field.name.lower())
+    match(lambda column: _strip_brackets(record_column(column)), lambda field: _strip_brackets(field.description))
     return matches
+
+
+def _strip_brackets(text: str) -> str:
+    return _BRACKETS.sub("", _fold(text))
 
 
 def _are_own_names(schema: CollectionSchema, columns: Collection[str]) -> bool:
@@ -73,16 +82,10 @@ def _fold(text: str) -> str:
     return " ".join(unicodedata.normalize("NFKC", text).casefold().split())
 
 
-def find_positional(schema: CollectionSchema, matches: Mapping[str, FieldSchema], columns: Sequence[str]) -> list[str]:
-    """Return the ambiguous columns that have found a field by their derived names, for lack of records."""
-    if has_records(schema):
-        return []
-    ambiguous = find_ambiguous(columns)
-    return [
-        column
-        for column in columns
-        if column in ambiguous and column in matches and matches[column].name.lower() != column.strip().lower()
-    ]
+def _depends_on_order(schema: CollectionSchema, names: Mapping[str, str], columns: Sequence[str]) -> bool:
+    """Return whether an ambiguous column has found its field or key by its derived name, for lack of records."""
+    ambiguous = set() if has_records(schema) else find_ambiguous(columns)
+    return any(names[column].lower() != column.strip().lower() for column in ambiguous & names.keys())
 
 
 def describe_matches(
@@ -105,7 +108,7 @@ def describe_matches(
     def list_pairs(chosen: Collection[str]) -> str:
         return ", ".join(f"{column} → {name}" for column, name in names.items() if column in chosen)
 
-    if find_positional(schema, matches, columns):
+    if _depends_on_order(schema, names, columns):
         doubt = f"{schema.name} does not record its columns, so check these pairs, which depend on their order"
         notes.append(warning(f"{doubt}: {list_pairs(find_ambiguous(columns))}", _FROM_ADVICE))
     elif renamed:

@@ -14,6 +14,7 @@ from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.readers.file_readers import TableSource
 from elanus.exchange.schema.analyzer_choice import (
     STANDARD,
+    are_dotted_numbers,
     are_hashes,
     choose_analyzer,
     measure_wordiness,
@@ -128,7 +129,8 @@ def propose(
     proposal = Proposal(collection, fields, spelling.decimal, spelling.dates, dynamic=layout.is_open)
     proposal = _add_named_texts(proposal, texts, names)
     vectors = {name.rstrip("_") for name, field in fields.items() if field.data_type.is_vector}
-    wants_words = layout.is_open or not (proposal.embed or vectors - {PLACEHOLDER})  # An export has the placeholder.
+    has_own_vectors = bool(vectors - {PLACEHOLDER})  # An export has the placeholder.
+    wants_words = layout.is_open or not (proposal.embed or has_own_vectors)
     is_default = not proposal.words and layout.has_default_words and wants_words
     reads_dynamic_field = is_default and layout.searches_dynamic_field
     dynamic_texts = find_dynamic_texts(proposal, found) if reads_dynamic_field else {}
@@ -136,7 +138,7 @@ def propose(
         proposal = _add_default_words(proposal, found, is_literal=is_literal, must_have=bool(texts.analyzer))
     elif not (proposal.words or proposal.has_vectors):
         proposal = _add_placeholder(proposal)
-    if dynamic_texts and not proposal.words:
+    if dynamic_texts and not proposal.words and not has_own_vectors:
         proposal = _add_any_words(proposal)
     proposal = _add_analyzers(proposal, found, texts.analyzer, dynamic_texts)
     proposal = _limit_fields(proposal, found)
@@ -250,11 +252,10 @@ def _add_default_words(proposal: Proposal, found: SurveyResult, *, is_literal: b
         is_required = not (is_literal and strings[main].has_nulls) and not proposal.has_placeholder
         return msgspec.structs.replace(_require_values(proposal, [main] * is_required), words=main)
     searchable = _list_searchable(proposal, found)
-    short = [
-        name
-        for name in (strings if proposal.has_placeholder or not proposal.has_vectors else others)
-        if name in searchable
-    ]
+    short = [name for name in strings if name in searchable]
+    if proposal.has_vectors and not proposal.has_placeholder:
+        # With a second vector field, every search must name its field. Dates and addresses are not worth that.
+        short = [name for name in short if name in others and not are_dotted_numbers(strings[name].sample)]
     main = max(short, key=lambda name: (name in others, measure_wordiness(strings[name].sample)), default="")
     if not main and (must_have or not proposal.has_vectors):
         main = _choose_text_field(others)

@@ -14,7 +14,7 @@ from elanus.exchange.notes import warning
 from elanus.exchange.reporter import Reporter
 from elanus.exchange.schema import model_choice
 from elanus.exchange.schema.analyzer_choice import STANDARD, UNICODE, analyzer_parameters
-from elanus.exchange.schema.column_matching import record_column
+from elanus.exchange.schema.column_matching import KEY_DESCRIPTION, record_column
 from elanus.exchange.schema.model_choice import describe_destination
 from elanus.exchange.schema.proposal import MODEL_DIMENSION, FieldProposal, Proposal, ProposalError
 from elanus.exchange.tables.resending import ResendingServer
@@ -100,8 +100,14 @@ def _field_body(name: str, field: FieldProposal, text_search: dict[str, Any]) ->
         auto_id=field.auto,
         nullable=field.nullable,
         element_nullable=field.element_nullable,
-        description=field.description or (field.source and record_column(field.source)),
+        description=field.description or _describe_origin(field),
     )
+
+
+def _describe_origin(field: FieldProposal) -> str:
+    if field.source:
+        return record_column(field.source)
+    return KEY_DESCRIPTION if field.key else ""
 
 
 def create_proposed(client: Any, proposal: Proposal, guesses: Guesses, reporter: Reporter) -> None:

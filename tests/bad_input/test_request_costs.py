@@ -161,6 +161,24 @@ def test_a_read_beyond_a_limit_is_refused(rest: RestClient, reason: str) -> None
     assert reason in rest.ask("entities/query", collectionName="rows", **REFUSED[reason]())["message"]
 
 
+def test_the_terms_of_a_text_match_are_counted(client: MilvusClient, rest: RestClient) -> None:
+    schema = client.create_schema().add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("text", DataType.VARCHAR, max_length=9, enable_analyzer=True, enable_match=True)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
+    index = client.prepare_index_params("vector")
+    client.create_collection("texts", schema=schema, index_params=index, consistency_level="Strong")
+    client.insert("texts", [{"id": 1, "text": "k9", "vector": [1, 2]}])
+
+    def match(text: str) -> Any:
+        return rest.ask(
+            "entities/query", collectionName="texts", filter="text_match(text, {q})", exprParams={"q": text}
+        )
+
+    assert [row["id"] for row in match(" ".join(keys(PREDICATE_COUNT_MAX)))["data"]] == [1]
+    assert "match fewer terms" in match("k " * (PREDICATE_COUNT_MAX + 1))["message"]
+    assert TOO_LARGE in match("k " * 4 * MIB)["message"]
+
+
 def test_a_delete_has_no_limit_on_its_conditions(rest: RestClient) -> None:
     rest.data("collections/create", collectionName="empty", dimension=2)
     text = " and ".join(["id!=1"] * (PREDICATE_COUNT_MAX + 1))

@@ -17,6 +17,7 @@ from elanus.expr import evaluate, parse_filter
 from elanus.expr.binding.bound_tree import cost
 from elanus.expr.filters import parsing_us
 from elanus.expr.operators.like import compile_like
+from elanus.expr.parsing.lexer import unquote
 from elanus.model.columns import Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
@@ -100,3 +101,8 @@ def test_a_cancelled_filter_stops_at_its_next_predicate() -> None:
         return source.read_count
 
     assert asyncio.run(cancel(" and ".join(f"n + {number} >= 0" for number in range(50)))) == 1
+
+
+@pytest.mark.parametrize("before", range(6))
+def test_a_surrogate_pair_is_joined_wherever_a_chunk_ends(before: int) -> None:
+    assert unquote('"' + "a" * before + "\\ud83d\\ude00" * 6000 + '"') == "a" * before + "😀" * 6000

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import pickle
 import re
-from collections.abc import Collection, Mapping, Sized
+from collections.abc import Collection, Mapping, Sequence, Sized
 from contextlib import suppress
 from datetime import tzinfo
 from functools import lru_cache
@@ -35,6 +35,7 @@ from elanus.expr.binding.bound_tree import (
     Operand,
     OperandKind,
     Tree,
+    count_predicates,
     operands,
 )
 from elanus.expr.binding.operands import Constant, Predicate, Term, label, require_unicode
@@ -43,7 +44,7 @@ from elanus.expr.key_lists import parse_key_list
 from elanus.expr.operators.sets import NumberSet, StringSet
 from elanus.expr.operators.timestamps import zone_of
 from elanus.expr.parsing.error_hints import hint
-from elanus.expr.parsing.lexer import tokenize
+from elanus.expr.parsing.lexer import Token, tokenize
 from elanus.expr.parsing.literals import split_literals
 from elanus.expr.parsing.parse_tree import Node
 from elanus.expr.parsing.parser import parse
@@ -73,7 +74,9 @@ _TOKEN_BYTES: Final = 400
 _MARK_BYTES: Final = {",": 32, '"': 32, "'": 32, ".": 32, "\\": 128}
 """The parts of one token: a comma for each item of a list, the marks of items that are Python objects, and escapes."""
 _TEXT_COPIES: Final = 4
-BYTES_PER_CHARACTER_MAX: Final = _TOKEN_BYTES + _TEXT_COPIES
+_ANALYZED_CHARACTER_BYTES: Final = 128
+"""What a character of a text match's query takes, if it is a term of its own."""
+_TEXT_MATCH: Final = re.compile("(?:text|phrase)_match", re.IGNORECASE)
 _FIELD_ID: Final = attrgetter("field_id")
 _IS_PRIMARY: Final = attrgetter("is_primary")
 
@@ -195,15 +198,38 @@ def _count_values(values: Collection[object]) -> int:
     return count
 
 
-def estimate_parsed_bytes(text: str, bytes_max: int) -> int:
+def bound_parsed_bytes(text: str, templates: Mapping[str, object]) -> int:
+    """Return a quick upper bound on `estimate_parsed_bytes`."""
+    size_bytes = (_TOKEN_BYTES + _TEXT_COPIES) * len(text)
+    if templates and "_match" in text.lower():
+        longest = max((len(value) for value in templates.values() if isinstance(value, str)), default=0)
+        size_bytes += _ANALYZED_CHARACTER_BYTES * text.count("{") * longest
+    return size_bytes
+
+
+def estimate_parsed_bytes(text: str, templates: Mapping[str, object], bytes_max: int) -> int:
     """Estimate the memory of a filter while it is parsed and bound, but stop counting above `bytes_max`."""
     size_bytes = _TEXT_COPIES * len(text) + weigh_marks(text, _MARK_BYTES)
     if size_bytes > bytes_max:
         return size_bytes
     try:
-        return size_bytes + _TOKEN_BYTES * len(tokenize(text, (bytes_max - size_bytes) // _TOKEN_BYTES))
+        tokens = tokenize(text, (bytes_max - size_bytes) // _TOKEN_BYTES)
     except FilterError:  # The parser ends at the same place, with no more than the tokens before it.
         return size_bytes
+    return size_bytes + _TOKEN_BYTES * len(tokens) + _ANALYZED_CHARACTER_BYTES * _count_analyzed(tokens, templates)
+
+
+def _count_analyzed(tokens: Sequence[Token], templates: Mapping[str, object]) -> int:
+    """Count the characters of the text matches' queries. Each is the first string or template after its function."""
+    count, is_query = 0, False
+    for token in tokens:
+        if token.kind == "name" and _TEXT_MATCH.match(token.value[0]):
+            is_query = True
+        elif is_query and token.kind in ("string", "template"):
+            query = token.value if token.kind == "string" else templates.get(token.value)
+            count += len(query) if isinstance(query, str) else 0
+            is_query = False
+    return count
 
 
 @lru_cache(maxsize=1)  # Each role of the process asks in turn.
@@ -259,7 +285,7 @@ def _bound(request: _Request) -> Filter:
         predicate.sample,
         predicate.elements,
         None,
-        len(read),
+        0 if predicate.tree is None else count_predicates(predicate.tree),
     )
     primary = next(filter(_IS_PRIMARY, read), None)
     return bound if primary is None else msgspec.structs.replace(bound, keys=named_values(bound, primary.field_id))

@@ -16,7 +16,17 @@ import numpy as np
 from elanus.access.row_policies import convert_exactly
 from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
-from elanus.expr.binding.bound_tree import MATCH_ALL, Always, And, Filter, Tree, conjunction, disjunction, negate
+from elanus.expr.binding.bound_tree import (
+    MATCH_ALL,
+    Always,
+    And,
+    Filter,
+    Tree,
+    conjunction,
+    count_predicates,
+    disjunction,
+    negate,
+)
 from elanus.expr.errors import FilterError
 from elanus.expr.evaluate import evaluate
 from elanus.expr.filters import parse_filter, schema_digest
@@ -182,7 +192,9 @@ def bind_condition(policy: bytes, schema: CollectionSchema) -> BoundCondition:
     field_ids = frozenset(one.field_id for one in (*condition.any_of, *condition.all_of)) - {0}
     # A filter's own key starts with a collection's or a field's name, so none can imitate this one.
     key = "\0" + hashlib.blake2b(policy, digest_size=16).hexdigest()
-    bound = MATCH_ALL if isinstance(root, Always) and root.value else Filter("", root, field_ids, key)
+    bound = Filter("", root, field_ids, key, predicate_count=count_predicates(root))
+    if isinstance(root, Always) and root.value:
+        bound = MATCH_ALL
     return _BOUND.put(identity, BoundCondition(bound, condition.is_inverted), len(policy))
 
 
@@ -249,6 +261,7 @@ def restrict(filter_: Filter, policy: bytes, schema: CollectionSchema) -> Filter
         field_ids=filter_.field_ids | condition.field_ids,
         cache_key=None if filter_.cache_key is None else f"{condition.cache_key}{filter_.cache_key}",
         keys=filter_.keys if isinstance(root, And) else None,  # Otherwise `keys` would stand for the whole filter.
+        predicate_count=filter_.predicate_count + condition.predicate_count,
     )
 
 

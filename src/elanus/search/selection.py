@@ -139,27 +139,24 @@ class Selection(msgspec.Struct):
         else:
             scope = Scope(reader, None, None, lookups)
             is_probed = bool(lookups)
-            predicates: list[Tree] = _list_predicates(root) if isinstance(root, And | Or) else [root]
             listing: Listing | None
             if prefix is not None:
                 listing = None
-            elif len(predicates) > INLINE_PREDICATES_MAX:
-                plan = partial(_plan_all, root, predicates, scope, thresholds.listed_rows_max)
-                listing = yield _PLANNED_PREDICATE_US * len(predicates), plan
+            elif filter_.predicate_count > INLINE_PREDICATES_MAX:
+                plan = partial(_plan_all, root, scope, thresholds.listed_rows_max)
+                listing = yield _PLANNED_PREDICATE_US * filter_.predicate_count, plan
             else:
                 listing = plan_listing(root, scope, thresholds.listed_rows_max)
                 if listing is None and not is_probed:
                     listing = yield from self.extend_paths(root, reader, scope, budget)
             if listing is None:
-                return (
-                    yield from self._scan(reader, filter_, prefix, budget, lookups, predicate_count=len(predicates))
-                )
+                return (yield from self._scan(reader, filter_, prefix, budget, lookups))
             cost_us = SEGMENT_US + COMPARISON_US * LISTED_COST * listing.row_estimate
             if listing.tested:
                 cost_us = SEGMENT_US + COMPARISON_US * listing.estimate_cost(partial(estimate_decoding, reader, root))
             if listing.tested and cost_us > text_scans.STEP_US and listing.row_estimate * LISTED_SHARE > row_count:
                 # A scan can take short steps.
-                return (yield from self._scan(reader, filter_, None, budget, lookups, predicate_count=len(predicates)))
+                return (yield from self._scan(reader, filter_, None, budget, lookups))
             if listing.tested:
                 cost_us += estimate_analysis_us(reader, filter_, listing.row_estimate)
             call = listing.run
@@ -194,8 +191,6 @@ class Selection(msgspec.Struct):
         prefix: RowMask | None,
         budget: LoopBudget,
         lookups: PlannedLookups,
-        *,
-        predicate_count: int,
     ) -> Steps[tuple[RowMask, float]]:
         """Evaluate a filter by scanning a segment. Return the matching rows and the estimated cost in microseconds.
 
@@ -207,8 +202,9 @@ class Selection(msgspec.Struct):
         if prefix is not None:
             assert isinstance(reader, GrowingReader)
             scan = UncachedMask(reader, "", GrowingTail(reader, prefix.row_count), prefix.row_count)
-        if predicate_count > INLINE_PREDICATES_MAX:
-            cost_us, step_count = yield _PLANNED_PREDICATE_US * predicate_count, partial(_plan_scan, scan, filter_)
+        if filter_.predicate_count > INLINE_PREDICATES_MAX:
+            plan = partial(_plan_scan, scan, filter_)
+            cost_us, step_count = yield _PLANNED_PREDICATE_US * filter_.predicate_count, plan
         else:
             cost_us, step_count = _plan_scan(scan, filter_)
         mask: RowMask
@@ -312,12 +308,12 @@ def _plan_scan(scan: UncachedMask, filter_: Filter) -> tuple[float, int]:
     return cost_us, count_scan_steps(scan, filter_, cost_us)
 
 
-def _plan_all(root: Tree, predicates: list[Tree], scope: Scope, few_rows: int) -> Listing | None:
+def _plan_all(root: Tree, scope: Scope, few_rows: int) -> Listing | None:
     """Plan how to find the rows that match the filter `root` by index lookups. Return None if a scan is needed.
 
-    `predicates` are the filter's single conditions. The lookup of each is planned either way. Runs on any thread.
+    The lookup of each predicate is planned either way. Runs on any thread.
     """
-    for predicate in predicates:
+    for predicate in _list_predicates(root):
         lookup_of(predicate, scope)
     return plan_listing(root, scope, few_rows)
 

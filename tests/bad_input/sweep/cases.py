@@ -9,7 +9,13 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from elanus.base.limits import OUTPUT_FIELD_COUNT_MAX, QUERY_COUNT_MAX, SORT_KEY_COUNT_MAX, SUB_SEARCH_COUNT_MAX
+from elanus.base.limits import (
+    OUTPUT_FIELD_COUNT_MAX,
+    PREDICATE_COUNT_MAX,
+    QUERY_COUNT_MAX,
+    SORT_KEY_COUNT_MAX,
+    SUB_SEARCH_COUNT_MAX,
+)
 from elanus.wire.proto.messages import messages
 from tests.bad_input.sweep.encoding import Repeated, Request, encode_json, encode_message
 
@@ -131,6 +137,13 @@ for number, (name, text) in enumerate(FILTERS.items()):
         add(f"filter_{name}", grpc=lambda n, text=text: grpc_search(dsl=text(n)), counts=(100,))
     else:
         add(f"filter_{name}", rest=lambda n, text=text: rest_query(filter=text(n)), counts=(100,))
+for name in ("matched_terms", "phrase"):
+    add(f"most_{name}", rest=lambda n, name=name: rest_query(filter=FILTERS[name](n)), counts=(PREDICATE_COUNT_MAX,))
+add(
+    "matched_template",
+    rest=lambda n: rest_query(filter=" or ".join(["text_match(text,{q})"] * 8), exprParams={"q": "w " * n}),
+    counts=(8000,),
+)
 add("why_not", rest=lambda n: rest_search("/elanus/why_not", id=5, filter=FILTERS["comparisons"](n)))
 add("explain", rest=lambda n: rest_query("/elanus/explain/query", filter=FILTERS["comparisons"](n)))
 

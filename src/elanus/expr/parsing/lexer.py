@@ -8,6 +8,7 @@ other threads can run in between.
 
 from __future__ import annotations
 
+import codecs
 import re
 import sys
 from collections.abc import Iterator
@@ -59,7 +60,7 @@ _CHAIN: Final = re.compile(
 _CHAIN_TEXT_MIN: Final = 1 << 10
 """Filters at least this long are checked for chains of equalities."""
 _CHUNK_CHARACTERS: Final = 1 << 15
-"""Characters of a list of numbers decoded per chunk."""
+"""Characters of a list of numbers, or of a string with escapes, decoded per chunk."""
 _INTEGERS = msgspec.json.Decoder(list[int])
 _STRINGS = msgspec.json.Decoder(list[str])
 _JSON_CHARACTERS_MAX: Final = 1 << 18
@@ -232,10 +233,16 @@ def unquote(word: str) -> str:
     if "\\" not in body:
         return body
     try:
-        found = _ESCAPED.sub(_unescape, body.encode()).decode("utf-8", "surrogatepass")
-        return found.encode("utf-16", "surrogatepass").decode("utf-16")
+        return _decode_with_pairs(_ESCAPED.sub(_unescape, body.encode()))
     except UnicodeError as error:
         raise FilterError(f"invalid syntax: {word[:64]} is not valid UTF-8") from error
+
+
+def _decode_with_pairs(data: bytes) -> str:
+    """Decode UTF-8 and join its surrogate pairs, in chunks, since a codec holds the GIL and is slow on surrogates."""
+    chunks = (data[start : start + _CHUNK_CHARACTERS] for start in range(0, len(data), _CHUNK_CHARACTERS))
+    texts = codecs.iterdecode(chunks, "utf-8", "surrogatepass")
+    return "".join(codecs.iterdecode(codecs.iterencode(texts, "utf-16-le", "surrogatepass"), "utf-16-le"))
 
 
 def _unescape(match: re.Match[bytes]) -> bytes:

@@ -55,7 +55,10 @@ async def bind_read_filter(
     """Bind the filter of a client's read. Unlike that of a write, it has a limit on its predicates."""
     bound = await checked_filter_offloaded(compute, entry, request.filter, request.templates, zone or entry.timezone)
     if bound.predicate_count > PREDICATE_COUNT_MAX:
-        raise BadParameterError(f"a read's filter may have {PREDICATE_COUNT_MAX} conditions: list values with `in`")
+        raise BadParameterError(
+            f"a read's filter may have {PREDICATE_COUNT_MAX} conditions, of which each term of a text match is one: "
+            "list values with `in`, or match fewer terms"
+        )
     return bound
 
 

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from itertools import starmap
 from typing import Any, Final, TypeVar
 
 from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Compute, Runtime
-from elanus.expr.filters import BYTES_PER_CHARACTER_MAX, estimate_parsed_bytes
+from elanus.expr.filters import bound_parsed_bytes, estimate_parsed_bytes
 from elanus.model.read_limits import check_option_bytes, wait_and_claim
 from elanus.model.read_shape import encode_shape
 from elanus.model.requests import HybridSearchRequest, QueryRequest, SearchRequest
 
 T = TypeVar("T")
+_FilterText = tuple[str, Mapping[str, object]]
+"""A filter and its template values."""
 
 INLINE_OPTION_BYTES_MAX: Final = KIB
 """Names and parameters take up to a few microseconds for each byte to resolve."""
@@ -39,23 +42,24 @@ async def claim_filters(
 
     They are measured only if their length alone does not show that they are harmless.
     """
-    texts, memory = _list_filters(request), runtime.memory
-    if BYTES_PER_CHARACTER_MAX * sum(map(len, texts)) <= memory.step_bytes_max:
+    filters, memory = _list_filters(request), runtime.memory
+    if sum(starmap(bound_parsed_bytes, filters)) <= memory.step_bytes_max:
         return _UNCLAIMED
-    size_bytes = await runtime.compute.run(_estimate_all, texts, memory.request_bytes_max)
+    size_bytes = await runtime.compute.run(_estimate_all, filters, memory.request_bytes_max)
     return await wait_and_claim(memory, size_bytes, "send a shorter filter")
 
 
-def _list_filters(request: SearchRequest | HybridSearchRequest | QueryRequest) -> list[str]:
+def _list_filters(request: SearchRequest | HybridSearchRequest | QueryRequest) -> list[_FilterText]:
     if isinstance(request, HybridSearchRequest):
-        return [text for search in request.requests for text in _list_filters(search)]
-    if isinstance(request, QueryRequest) or request.function_score is None:
-        return [request.filter]
-    return [request.filter, *(function.params.get("filter", "") for function in request.function_score.functions)]
+        return [found for search in request.requests for found in _list_filters(search)]
+    filters = [(request.filter, request.templates)]
+    if isinstance(request, SearchRequest) and request.function_score is not None:
+        filters += [(function.params.get("filter", ""), {}) for function in request.function_score.functions]
+    return filters
 
 
-def _estimate_all(texts: Sequence[str], bytes_max: int) -> int:
+def _estimate_all(filters: Sequence[_FilterText], bytes_max: int) -> int:
     size_bytes = 0
-    for text in texts:
-        size_bytes += estimate_parsed_bytes(text, bytes_max - size_bytes)
+    for text, templates in filters:
+        size_bytes += estimate_parsed_bytes(text, templates, bytes_max - size_bytes)
     return size_bytes

@@ -17,13 +17,13 @@ from elanus.app import cli
 from elanus.base.compat import AliasFinder, MemberAlias
 
 ALIASES = AliasFinder()
-LINES = (Path(__file__).parent / "released.txt").read_text(encoding="utf-8").splitlines()
+LINES = (Path(__file__).parent / "released/commands_and_routes.txt").read_text(encoding="utf-8").splitlines()
 COMMANDS = [line.removeprefix("$ elanus ").split() for line in LINES if line.startswith("$")]
 ABBREVIATIONS = {"--i", "--in", "--sh", "--de", "--k", "--ke"}
 """Options of `elanus import` that its help leaves out."""
 SETTINGS = [line for line in LINES if " = " in line]
 ROUTES = [line for line in LINES if line.startswith("/")]
-MODULES = [line.split() for line in (Path(__file__).parent / "released_names.txt").read_text("utf-8").splitlines()]
+MODULES = [line.split() for line in (Path(__file__).parent / "released/names.txt").read_text("utf-8").splitlines()]
 
 
 @pytest.mark.parametrize("words", COMMANDS, ids=lambda words: words[0])

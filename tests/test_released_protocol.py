@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from tools.list_protocol import breaks, listing
 
-RECORDS = sorted(Path(__file__).with_name("released_protocols").glob("*.json"))
+RECORDS = sorted(Path(__file__).parent.joinpath("released/protocols").glob("*.json"))
 GATED: tuple[str, ...] = ()
 """Prefixes of the changes that occur only under a newer protocol version, such as a new member of an enum or union."""
 

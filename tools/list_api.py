@@ -33,8 +33,8 @@ import elanus
 
 TESTS = Path(__file__).resolve().parents[1] / "tests"
 SOURCE = Path(elanus.__file__).parent
-SIGNATURES_FILE = TESTS / "released_signatures.txt"
-REMOVED_FILE = TESTS / "released_removed.txt"
+SIGNATURES_FILE = TESTS / "released/signatures.txt"
+REMOVED_FILE = TESTS / "released/removed.txt"
 WINDOWS_ONLY = ("win32", "windows", "windows_security")
 NATIVE_MARK = "native_role"
 """The attribute of functions that only compiled code calls. They cannot be wrapped."""
@@ -222,7 +222,7 @@ def record_signatures(lines: Iterable[str]) -> None:
         home, current = finder.locate(module, name)
         if "." in current:  # A function that became a method is still called as a function.
             home, current = module, name
-        if signature != name:  # `released_names.txt` has the bare names.
+        if signature != name:  # `released/names.txt` has the bare names.
             modules.setdefault(home, set()).add(current + signature.removeprefix(name))
     text = "".join("\n ".join([module, *sorted(modules[module])]) + "\n" for module in sorted(modules))
     SIGNATURES_FILE.write_text(text, encoding="utf-8")
@@ -289,7 +289,7 @@ def is_plugin_contract(cls: type) -> bool:
 
 
 def removed_members() -> set[tuple[type, str]]:
-    """Return the lines of `released_removed.txt` as pairs of a class and `.member`, `.method(…)` or `(…)`."""
+    """Return the lines of `released/removed.txt` as pairs of a class and `.member`, `.method(…)` or `(…)`."""
     removed = set()
     for line in REMOVED_FILE.read_text(encoding="utf-8").splitlines():
         if entry := line.partition("#")[0].strip():
@@ -447,8 +447,8 @@ def main() -> None:
             file.writelines(dict.fromkeys(f"{one.alias}\n" for one in breaks if one.alias))
         print("\n".join(f"added {one.alias}" if one.alias else f"BROKEN {one.problem}" for one in breaks))
     else:
-        extend(TESTS / "released_names.txt", top_level_names())
-        extend(TESTS / "released.txt", [*commands(), *setting_defaults(), *routes()])
+        extend(TESTS / "released/names.txt", top_level_names())
+        extend(TESTS / "released/commands_and_routes.txt", [*commands(), *setting_defaults(), *routes()])
         record_signatures(signatures())
 
 

@@ -1,6 +1,6 @@
 """Lists what the processes of a cluster send to each other and store for each other, and compares two such lists.
 
-At a release, `python tools/list_protocol.py > tests/released_protocols/VERSION.json` records it, and
+At a release, `python tools/list_protocol.py > tests/released/protocols/VERSION.json` records it, and
 `tests/test_released_protocol.py` then checks that the next release can run together with it.
 
 A type is a string, or a list of its kind and its parts. Structs are listed once, by name, as

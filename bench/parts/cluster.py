@@ -3,7 +3,7 @@
   python -m bench.parts.cluster [--rows N] [--dim D] [--seconds S]
 
 Each shape is a separate `elanus up` with its own etcd and a local object store. Clients are processes. The CPU time by
-role, from `elanus status`, is the input of `models/scaling.py`. On two cores, throughput is limited by clients and
+role, from `elanus status`, is the input of `specs/scaling.py`. On two cores, throughput is limited by clients and
 roles sharing them.
 """
 

@@ -34,7 +34,7 @@ def test_nothing_installs_elanus_by_its_bare_name() -> None:
 
 def test_contributors_pages_name_files_that_exist() -> None:
     """A path may be relative to the package that its section describes."""
-    sources = [file.as_posix() for top in ("src", "tests", "models") for file in (ROOT / top).rglob("*.py")]
+    sources = [file.as_posix() for top in ("src", "tests", "specs") for file in (ROOT / top).rglob("*.py")]
     prose = "".join(page.read_text("utf-8") for page in (ROOT / "ARCHITECTURE.md", *ROOT.glob("internals/*.md")))
     paths = set(re.findall(r"`([\w/]+\.py)`", prose))
     assert [path for path in paths if not any(source.endswith(f"/{path}") for source in sources)] == []

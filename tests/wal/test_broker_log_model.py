@@ -6,7 +6,7 @@ from dataclasses import fields
 
 import pytest
 
-from tests.support.models import load
+from tests.support.specs import load
 
 model = load("broker_log")
 

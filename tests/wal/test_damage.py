@@ -226,7 +226,7 @@ def test_outcomes_when_disk_fills_up_within_a_group_commit() -> None:
 
 
 def test_the_header_of_a_file_that_never_served_still_proves_its_predecessor_synced() -> None:
-    """Covers the rule `link_evidence` of models/file_log.py."""
+    """Covers the rule `link_evidence` of specs/file_log.py."""
     disk = written(close=False)
     disk.cut(paths(disk)[0], last_frame(4)[1])
 

@@ -6,7 +6,7 @@ from dataclasses import fields
 
 import pytest
 
-from tests.support.models import load
+from tests.support.specs import load
 
 model = load("file_log")
 RULES = [rule.name for rule in fields(model.Rules)]

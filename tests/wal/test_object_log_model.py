@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.models import load
+from tests.support.specs import load
 
 MODELS = [load("object_log"), load("object_log_merge")]
 

@@ -1,1 +1,1 @@
-"""JIT kernels for text match filters, each with a NumPy fallback; see `base.jit`."""
+"""Calls of the text kernel (`text.native`) for text match filters, each with a NumPy fallback."""

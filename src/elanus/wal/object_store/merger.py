@@ -1,7 +1,7 @@
 """Merges the small slots of a term into large objects, so that many small writes do not make a replay slow.
 
 A term is divided into *runs* of equally many batches; its head says how many. The owner retains the bytes of a run's
-small slots, and stores them as one object once the run is acknowledged. `models/object_log_merge.py` checks the rules:
+small slots, and stores them as one object once the run is acknowledged. `specs/object_log_merge.py` checks the rules:
 
 1. The merged object is stored before a slot is deleted, and a reader that finds a slot absent looks for it. Its key
    follows from the slot's, so a stale listing cannot hide it.

@@ -52,7 +52,7 @@ async def claim_filters(
 def _list_filters(request: SearchRequest | HybridSearchRequest | QueryRequest) -> list[_FilterText]:
     if isinstance(request, HybridSearchRequest):
         return [found for search in request.requests for found in _list_filters(search)]
-    filters = [(request.filter, request.templates)]
+    filters: list[_FilterText] = [(request.filter, request.templates)]
     if isinstance(request, SearchRequest) and request.function_score is not None:
         filters += [(function.params.get("filter", ""), {}) for function in request.function_score.functions]
     return filters

@@ -24,7 +24,7 @@ Rules (each can be switched off)
   look_at_mark   a reader that takes a missing slot for the end then checks the truncation mark
   mark_first     truncation stores its mark before it deletes
 
-Run it: python models/object_log.py
+Run it: python specs/object_log.py
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ CHECKED = (
     Bounds(terms=2, records=2, flying=2),
     Bounds(terms=3, records=2, flying=2, follower=False),
 )
-# May take hours: for `python models/object_log.py`, not for tests.
+# May take hours: for `python specs/object_log.py`, not for tests.
 WIDE = (
     Bounds(terms=2, records=2, flying=2, executions=2),
     Bounds(terms=3, records=1, flying=1),

@@ -21,7 +21,7 @@ Rules (each can be switched off)
   sweep            after its put, the owner deletes a merged object that lies before the marker
   versioned        a run's first slot stays, in a format that the previous release refuses
 
-Run it: python models/object_log_merge.py
+Run it: python specs/object_log_merge.py
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ CHECKED = (
     Bounds(slots=5, run=4, reader="current"),
     Bounds(slots=5, run=4, reader="previous"),
 )
-# For `python models/object_log_merge.py`, not for tests.
+# For `python specs/object_log_merge.py`, not for tests.
 WIDE = (Bounds(slots=6, run=4, successor=True, erasure=True),)
 
 

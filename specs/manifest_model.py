@@ -31,7 +31,7 @@ Rules (each can be switched off)
   previous          the replay start follows the previous manifest, not the committed one
   readable_from     a manifest that purged rows declares the oldest timestamp at which it may be read
 
-Run it: python models/manifest_model.py
+Run it: python specs/manifest_model.py
 """
 
 from __future__ import annotations

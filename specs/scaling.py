@@ -1,6 +1,6 @@
 """What a cluster of many nodes can do, on paper: from a few costs to 100 nodes and a billion vectors.
 
-    python models/scaling.py
+    python specs/scaling.py
 
 Every role process answers calls on one event loop, so that a process has one core for calls, whatever its machine has;
 index kernels run beside it on as many threads as there are cores. A resource's limit is the rate at which its busiest

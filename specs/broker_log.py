@@ -29,7 +29,7 @@ Rules (each can be switched off)
 
 The opener's second term check in the meta store (`confirm`) is not a switch: here it only prevents false alarms.
 
-Run it: python models/broker_log.py
+Run it: python specs/broker_log.py
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ CHECKED = (
     Bounds(copies=2, follower=True),
     Bounds(records=2, copies=1, truncates=True),
 )
-# These take minutes: for `python models/broker_log.py`, not for tests.
+# These take minutes: for `python specs/broker_log.py`, not for tests.
 WIDE = (
     Bounds(records=2, copies=2),
     Bounds(records=3, truncates=True),

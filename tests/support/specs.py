@@ -1,4 +1,4 @@
-"""Loads the model checkers in `models/`, which is not a package, by file name."""
+"""Loads the model checkers in `specs/`, which is not a package, by file name."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from types import ModuleType
 
 
 def load(name: str) -> ModuleType:
-    """Import `models/<name>.py`."""
-    directory = Path(__file__).resolve().parents[2] / "models"
+    """Import `specs/<name>.py`."""
+    directory = Path(__file__).resolve().parents[2] / "specs"
     path = directory / f"{name}.py"
-    spec = importlib.util.spec_from_file_location(f"models_{name}", path)
+    spec = importlib.util.spec_from_file_location(f"specs_{name}", path)
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     sys.modules[spec.name] = module

@@ -21,7 +21,7 @@ Rules (each can be switched off)
   served_evidence  a newest file with a bad head but with frames of its own term makes the open fail
   link_evidence    the header of a skipped file still proves that the frames it links to were synced
 
-Run it: python models/file_log.py
+Run it: python specs/file_log.py
 """
 
 from __future__ import annotations

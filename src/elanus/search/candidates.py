@@ -139,11 +139,14 @@ def rescore_sources(
     """Return the `request.k` nearest rows of several segments by exact scores, plus the rows that tie with the k-th.
 
     `estimates[i]` has the rows of `sources[i]` with approximate scores. Those of the nearest rows that lie outside the
-    request's range become empty slots. Pass `known` if vectors must be fetched; the rows that are too near then do not
-    count among the k. Runs on any thread.
+    request's range become empty slots. Pass `known` if vectors must be fetched; for a single query, the rows that are
+    too near then do not count among the k. Runs on any thread.
     """
     radius = cast("float | None", request.params.get("radius"))
-    range_filter = None if known is None else cast("float | None", request.params.get("range_filter"))
+    range_filter = None
+    # Each query reads hundreds of rows around its own boundary, so a batch does better with whole columns.
+    if known is not None and len(request.queries) == 1:
+        range_filter = cast("float | None", request.params.get("range_filter"))
     rescored = rescore_queries(estimates, request.queries, request.k, request.metric, radius, range_filter, known)
     return as_candidates(sources, rescored, request)
 

@@ -96,6 +96,23 @@ def test_pages_by_range_filter_lose_no_row(share: float, distribution: Distribut
     node.play(scenario)
 
 
+def test_a_batch_with_a_range_filter_reads_no_column_twice() -> None:
+    node = Node(0.12)
+
+    async def scenario() -> None:
+        await node.settle()
+        numbers = node.draw(10)
+        scores = node.data.scores(node.metric)[numbers]
+        bound = float(np.sort(scores[0])[-300])
+        before_bytes = node.bucket.read_bytes
+        hits = await node.search(numbers, radius=-2.0, range_filter=bound)
+        assert node.bucket.read_bytes - before_bytes < 1.5 * node.cache_bytes / 0.12
+        best = np.sort(np.where(scores <= bound, scores, -2.0))[:, : -K - 1 : -1]
+        assert hits.scores == pytest.approx(best.ravel(), abs=1e-2)
+
+    node.play(scenario)
+
+
 MEMBER_RANK_MAX = 256
 """A group that need not be full has at least its members among this many nearest rows."""
 GROUPINGS = {

@@ -4,20 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import QuarantinedError
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
 from elanus.model.requests import IndexRequest
 from elanus.model.types import IndexStatus
-from elanus.nodes.crash_journal import CrashJournal
+from elanus.nodes.crash_journal import CrashJournal, JobCrashedError
+from elanus.nodes.data.journaled import JournaledDataNode
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.query.node import QueryNode
 from elanus.testing.client import Client, rows
+from elanus.testing.fakes import virtual_time
 from elanus.testing.harness.standalone import World
 from tests.containment.stores import ROW_COUNT
 from tests.nodes.node_calls import refused, run
@@ -107,6 +112,23 @@ def test_the_build_of_a_merge_is_not_run_again() -> None:
         assert await client.segment_count() == 1
 
     run(scenario, parts=journaled)
+
+
+@pytest.mark.parametrize("is_join", [False, True])
+def test_a_client_may_repeat_a_long_merge_that_was_refused(is_join: bool) -> None:
+    async def scenario(runtime: Runtime) -> None:
+        node = mock.AsyncMock(DataNode)
+        task = mock.Mock(inputs=(1, 2), is_long=True, is_join=is_join)
+        with mock.patch.object(CrashJournal, "_remove"):
+            for _ in range(2):
+                await JournaledDataNode(node, CrashJournal(runtime, "/jobs")).compact(task)
+        restarted = JournaledDataNode(node, CrashJournal(runtime, "/jobs"))
+        with pytest.raises(JobCrashedError):
+            await restarted.compact(task)
+        with pytest.raises(JobCrashedError) if is_join else nullcontext():
+            await restarted.compact(task)
+
+    virtual_time.run(scenario)
 
 
 def test_compaction_is_not_run_again() -> None:

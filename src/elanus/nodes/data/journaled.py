@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 from elanus.index.errors import IndexBuildError
 from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask, KeyCheckTask
@@ -17,6 +17,8 @@ from elanus.nodes.protocols.contracts import (
     StageOutputsTask,
     VerifyTermsTask,
 )
+
+_Guard = AbstractAsyncContextManager[None]
 
 
 class JournaledDataNode:
@@ -32,8 +34,11 @@ class JournaledDataNode:
         kind = "long merge" if task.is_long else "merge"
         subjects = [f"{build} for a {kind} of segment {entry.segment_id}" for entry in task.inputs]
         subjects = subjects or [f"{build} on segment {task.entry.segment_id}"]
+        way_out = "drop the index and create it to try again"
+        if task.inputs:
+            way_out = f"restart the server or the coordinator, or {way_out}"
         try:
-            async with self._crashes.running(subjects, "drop the index and create it to try again"):
+            async with self._running(task, subjects, way_out):
                 return await self._node.build(task)
         except JobCrashedError as error:
             raise IndexBuildError(error.message) from error
@@ -42,7 +47,8 @@ class JournaledDataNode:
         # Counted by input, since the next plan may combine the same segment with others.
         # The deaths of a long merge do not keep erasure from rewriting its inputs.
         kind = "long merge" if task.is_long else "compaction"
-        async with self._crashes.running([f"a {kind} of segment {one}" for one in task.inputs]):
+        subjects = [f"a {kind} of segment {one}" for one in task.inputs]
+        async with self._running(task, subjects):
             return await self._node.compact(task)
 
     async def stop_task(self, token: str) -> None:
@@ -72,12 +78,20 @@ class JournaledDataNode:
         async with self._importing(f"the check of the keys of {[entry.segment_id for entry in task.segments]}"):
             await self._node.check_imported_keys(task)
 
+    def _running(self, task: BuildTask | CompactTask, subjects: Sequence[str], way_out: str = "") -> _Guard:
+        if task.is_long and not task.is_join:
+            return self._running_for_client(subjects, "compact again")
+        return self._crashes.running(subjects, way_out)
+
+    def _importing(self, subject: str) -> _Guard:
+        return self._running_for_client((subject,), "check the files and start a new import")
+
     @asynccontextmanager
-    async def _importing(self, subject: str) -> AsyncIterator[None]:
+    async def _running_for_client(self, subjects: Sequence[str], way_out: str) -> AsyncIterator[None]:
+        """Like `CrashJournal.running`, but refuse only once: the client's job keeps the failure."""
         try:
-            async with self._crashes.running((subject,), "check the files and start a new import"):
+            async with self._crashes.running(subjects, way_out):
                 yield
         except JobCrashedError:
-            # The job's record keeps the failure. A new job may name corrected files of the same names.
-            self._crashes.forget((subject,))
+            self._crashes.forget(subjects)
             raise

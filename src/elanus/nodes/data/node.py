@@ -105,6 +105,8 @@ from elanus.segment.sealed import SealedSegment
 T = TypeVar("T")
 
 CALIBRATIONS_MAX: Final = 256
+DOWNLOADS_SHARE_MAX: Final = 0.1
+"""The most of the budget that a client's long merge reserves for its downloads."""
 JOINED_EF_FACTOR: Final = 2
 """With this factor on an `ef` that a search sets, a joined graph has the recall of its four inputs."""
 
@@ -160,10 +162,17 @@ class DataNode:
         """Return the context in which a task writes files. An upload may be cancelled, but no write to a disk."""
         return self._long_tasks.delaying_stop(token) if is_local(self._objects) else nullcontext()
 
-    def _count_downloads(self, files: Iterable[FileRef]) -> int:
-        """Return the memory that mapping these files takes: none, unless they are remote and there is no cache."""
-        is_mapped = is_local(self._objects) or is_block_cache(self._objects)
-        return 0 if is_mapped else sum(file.size_bytes for file in files)
+    def _count_downloads(self, task: BuildTask | CompactTask, files: Iterable[FileRef]) -> int:
+        """Return the memory to reserve for mapping these files: none, unless they are remote and there is no cache.
+
+        The coordinator fits a client's compaction into half of the budget without them, so they must not refuse it.
+        """
+        if is_local(self._objects) or is_block_cache(self._objects):
+            return 0
+        size_bytes = sum(file.size_bytes for file in files)
+        if task.is_long and not task.is_join:
+            return min(size_bytes, int(DOWNLOADS_SHARE_MAX * self._runtime.memory.limit_bytes))
+        return size_bytes
 
     async def _build_with_progress(self, task: BuildTask) -> IndexFile:
         """Build an index. One that turns out to need a copy of its vectors reserves that too, and starts again."""
@@ -198,7 +207,7 @@ class DataNode:
             if may_copy_vectors:
                 needed_bytes += widened_bytes(task.entry, field)
             if task.size_ratio > 1:
-                needed_bytes += self._count_downloads(_list_mapped_files(task, field, resolved))
+                needed_bytes += self._count_downloads(task, _list_mapped_files(task, field, resolved))
         async with self._reserve_build(task, needed_bytes, scratch):
             if field.data_type.is_vector:
                 built = await self._build_vector_index(task, field, resolved, progress)
@@ -403,7 +412,7 @@ class DataNode:
         added_bytes = BACKFILL_RATIO * backfill_bytes(inputs, task.schema) // max(1, len(task.output_ids))
         needed_bytes = merge_bytes(inputs, len(task.output_ids)) + added_bytes
         if task.is_long:
-            needed_bytes += self._count_downloads(file for entry in inputs for file in entry.data_files)
+            needed_bytes += self._count_downloads(task, (file for entry in inputs for file in entry.data_files))
         async with self._memory.reserve(Consumer.BUILDS, needed_bytes, is_long=task.is_long):
             parts = [await self._open_input(task.manifest, task.schema, segment_id) for segment_id in task.inputs]
             if task.only_for_deletes and all(part.deleted_count == part.entry.deleted_total for part in parts):

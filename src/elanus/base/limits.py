@@ -44,6 +44,11 @@ ROLE_COUNT_MAX: Final = 10
 TOP_K_MAX: Final = 16384
 QUERY_COUNT_MAX: Final = 16384
 SUB_SEARCH_COUNT_MAX: Final = 1024
+TYPO_WORD_COUNT_MAX: Final = 8
+"""The unknown words of one text for which `correct_typos` tries spellings."""
+TYPO_TEXT_COUNT_MAX: Final = 1024
+TYPO_CHARACTERS_MAX: Final = 1 << 18
+"""The texts of a call with `correct_typos`, and their total length. Each counts once for every BM25 search."""
 RESULT_WINDOW_MAX: Final = 16384
 LARGE_TOP_K_MAX: Final = 1_000_000
 """Replaces `TOP_K_MAX` and `RESULT_WINDOW_MAX` in a collection with `query_mode=large_topk`."""

@@ -594,6 +594,8 @@ class SearchReply(msgspec.Struct, frozen=True, kw_only=True):
     buckets: tuple[BucketsReply, ...] = ()
     recalls: np.ndarray | None = None
     """Each query's recall, float32 (n,), if the search set `enable_recall_calculation`."""
+    searched_texts: tuple[str, ...] = ()
+    """Each query's text as BM25 searched for it, if the search named `correct_typos` or `$query`."""
 
 
 class QueryReply(msgspec.Struct, frozen=True, kw_only=True):

@@ -209,7 +209,7 @@ class HybridReader:
         ranking: _Ranking,
         fresh: Freshness,
     ) -> _SubSearch:
-        request = _narrow(whole, one, ranking.offset + ranking.limit)
+        request = narrow_search(whole, one, ranking.offset + ranking.limit)
         compute, score = self._reader.compute, request.function_score
         if score is not None and await run_by_size(compute, score, ranker_of, score, entry.schema, 1) is not None:
             raise RequestError("a single search of a hybrid search takes boosts only, no ranker")
@@ -314,7 +314,7 @@ def _time_params(request: HybridSearchRequest) -> dict[str, str]:
     return {key: next((one[key] for one in sources if one.get(key)), "") for key in ("timezone", "time_fields")}
 
 
-def _narrow(whole: HybridSearchRequest, one: SearchRequest, default_limit: int) -> SearchRequest:
+def narrow_search(whole: HybridSearchRequest, one: SearchRequest, default_limit: int) -> SearchRequest:
     """Return a sub-search as it is run."""
     params = {key: value for key, value in one.params.items() if key != "offset" and key not in _GROUPING_KEYS}
     if iterates(params) or params.get("search_iter_v2", "").lower() == "true":

@@ -297,6 +297,31 @@ def test_users_text_stays_text_and_long_ids_are_exact(uri: str, open_tab: OpenTa
 
 
 @pytest.mark.soak
+def test_typos_are_corrected_unless_the_user_declines(uri: str, open_tab: OpenTab) -> None:
+    rows = [{"id": 1, "text": "A kestrel hovers over the field"}, {"id": 2, "text": "An owl sleeps in the barn"}]
+    with closing(elanus.connect(uri)) as client:
+        elanus.import_table(client, "birds", rows, words="text", progress=False)
+        assert elanus.search_text(client, "birds", "owl")
+    tab = open_tab(uri)
+    tab.open("/collections/default/birds/search?q=kestrel")
+    tab.shows("1 hit in words")
+    expect(tab.page.get_by_text("Typos were corrected")).to_be_hidden()
+    tab.field("Query").fill("kestrle <b>")
+    tab.field("Query").press("Enter")
+    tab.shows("Typos were corrected: searched for “kestrel <b>”.")
+    expect(tab.page.locator(".hits mark")).to_have_text("kestrel")
+    tab.shows('"correct_typos": True')
+    tab.field("The id of a row that you expected").fill("1")
+    tab.button("Ask").click()
+    tab.shows("Row 1 is returned")
+    tab.check_accessible()
+    tab.page.get_by_role("link", name="Search for “kestrle <b>” instead").click()
+    tab.shows("Searched for the text as typed.")
+    tab.shows("0 hits in words")
+    tab.page.get_by_role("link", name="Correct typos").click()
+    tab.shows("1 hit in words")
+
+
 def test_pages_show_every_row_once_in_any_order(uri: str, open_tab: OpenTab) -> None:
     choices: dict[str, list[Any]] = {
         "Float": [-0.1, 0.1, 0.7],

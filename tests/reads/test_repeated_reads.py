@@ -29,6 +29,7 @@ DENSE = {
     "int8": (DataType.INT8_VECTOR, np.int8),
     "binary": (DataType.BINARY_VECTOR, np.uint8),
 }
+WORDS = ("alpha", "bravo", "delta", "hotel", "india", "oscar", "romeo", "tango", "eagle", "raven")
 KINDS = [*DENSE, "sparse", "text", *(f"{form} {name}" for form in ("list", "element") for name in DENSE)]
 
 
@@ -57,7 +58,7 @@ class Searched:
 
     def draw_vector(self) -> Any:
         if self.type == "text":
-            return " ".join(f"w{word}" for word in self.rng.integers(10, size=3))
+            return " ".join(WORDS[word] for word in self.rng.integers(10, size=3))
         if self.type == "sparse":
             return {int(index): float(self.rng.integers(1, 9)) for index in self.rng.choice(10, 3, replace=False)}
         width = DIMENSION // 8 if self.type == "binary" else DIMENSION
@@ -159,6 +160,14 @@ def draw_reads(searched: Searched) -> dict[str, Read]:
     def by_iterator(client: MilvusClient) -> Any:
         return [client.search_iterator(name, sdk[:1], 4, text, anns_field=field).next()]
 
+    if searched.type == "text":
+        typed, params, outputs = [f"x{queries[0]}x"], {"correct_typos": True}, ["n", "$query"]
+
+        def by_correction(client: MilvusClient) -> Any:
+            return client.search(name, typed, text, 5, outputs, params)
+
+        body = {"data": typed, "filter": text, "limit": 5, "outputFields": outputs, "searchParams": params}
+        reads["typos"] = Read(by_correction, "entities/search", body)
     ranged = {"params": {"radius": 0.1 if searched.type in ("sparse", "text") else 25_000}}
     return reads | {
         "groups": search(1, {"groupingField": "n"}, group_by_field="n"),

@@ -145,6 +145,7 @@ READS_OF_ROWS: Final[Mapping[str, list[Read]]] = {
         DENSE | {"functionScore": {"functions": [BOOST]}},
         {"ids": [3], "annsField": "vector", "limit": 5},
         {"ids": [4], "annsField": "vector", "limit": 5},
+        TEXT | {"data": ["grene fox"], "searchParams": {"correct_typos": True}, "outputFields": ["$query"]},
         TEXT | {"highlighter": {"params": {"highlight_search_text": True}}},
     ),
     "entities/hybrid_search": _posts("entities/hybrid_search", HYBRID),

@@ -84,6 +84,9 @@ def _add_read(command: argparse.ArgumentParser) -> None:
     query.add_argument("--like", metavar="ID", help="search for the vector of the row with this primary key")
     command.add_argument("--field", metavar="NAME", help="the vector field, if there are several")
     command.add_argument("--params", metavar="JSON", type=json_value, help="search parameters, such as '{\"ef\": 64}'")
+    command.add_argument(
+        "--correct-typos", action="store_true", help="replace a word that no row has by its commonest similar spelling"
+    )
     _add_selection(command)
 
 

@@ -67,6 +67,14 @@ def route_of(body: Body) -> str:
     return "search" if body.keys() & {"data", "ids"} else "query"
 
 
+def asks_for_correction(args: argparse.Namespace, body: Body) -> bool:
+    """Return whether `--correct-typos` is set. Raises ElanusError if the request is a query."""
+    corrects = getattr(args, "correct_typos", False)
+    if corrects and route_of(body) == "query":
+        raise ElanusError("--correct-typos needs a search for words")
+    return corrects
+
+
 def plan_text_search(body: Body, schema: CollectionSchema, reranker: str | None) -> Body:
     """Like `plan_search`, with the reranker as the user has named it."""
     return plan_search(body, schema, reranker and model_reference(reranker))

@@ -96,13 +96,14 @@ export function explorer(context, source, map, search) {
   }
 
   async function pinHits() {
-    const { hits, body, pins, outsideCount, isWordsOnly } = await locateHits(source, search, map, signal);
+    const { hits, searched, body, pins, outsideCount, isWordsOnly } = await locateHits(source, search, map, signal);
     canvas.pins = pins;
     canvas.redraw();
     const note = `${count(outsideCount)} of them are not in the sample, and are pinned to the nearest row that is.`;
-    const title = h("h2", "", `${counted(hits.length, "hit")} for “${plainText(search.q, 60)}”`);
+    const title = h("h2", "", `${counted(hits.length, "hit")} for “${plainText(searched, 60)}”`);
     return [
       h("header", "", title),
+      searched !== search.q && h("p", "hint", `Corrected from “${plainText(search.q, 60)}”.`),
       isWordsOnly && h("p", "hint", WORDS_ONLY),
       outsideCount > 0 && h("p", "hint", note),
       hitList(collection, hits, body, open),

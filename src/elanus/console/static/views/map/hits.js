@@ -3,7 +3,7 @@
 /** @import {Collection, Key, Row} from "../../lib/schema.js" */
 /** @import {Search, Searchable} from "../search/request.js" */
 import { call, envelope } from "../../lib/api.js";
-import { buildRequest } from "../search/request.js";
+import { runSearch } from "../search/request.js";
 
 /**
  * Run a search, and return its hits and their pins. A hit outside the sample is pinned to its nearest sampled row.
@@ -14,9 +14,12 @@ import { buildRequest } from "../search/request.js";
  */
 export async function locateHits(source, search, { field, ids }, signal) {
   const { collection } = source;
-  const { route, body, isWordsOnly } = await buildRequest(source, search, search.settings[0]);
-  /** @type {Row[]} */
-  const hits = await call(`entities/${route}`, body, { signal });
+  const {
+    results: hits,
+    request,
+    searched,
+    searchedBody,
+  } = await runSearch(source, search, search.settings[0], signal);
   const keys = hits.map((hit) => hit[collection.key.name]);
   const points = new Map(ids.map((id, point) => [id, point]));
   const outside = keys.filter((key) => !points.has(key));
@@ -25,7 +28,7 @@ export async function locateHits(source, search, { field, ids }, signal) {
     const point = points.get(nearest.get(key) ?? key);
     return point === undefined ? [] : [{ point, label: String(rank + 1) }];
   });
-  return { hits, body, pins, outsideCount: outside.length, isWordsOnly };
+  return { hits, searched, body: searchedBody, pins, outsideCount: outside.length, isWordsOnly: request.isWordsOnly };
 }
 
 /**

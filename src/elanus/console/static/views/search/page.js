@@ -6,7 +6,8 @@
 /** @import {Search, Searchable} from "./request.js" */
 import { card, empty, notice } from "../../components/blocks.js";
 import { icon } from "../../components/icons.js";
-import { call, isAbort, messageOf } from "../../lib/api.js";
+import { plainText } from "../../components/values.js";
+import { isAbort, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { isFilterError } from "../../lib/filter_errors.js";
 import { counted } from "../../lib/format.js";
@@ -16,7 +17,9 @@ import { openRow } from "../data/row.js";
 import { searchForm } from "./form.js";
 import { hitList } from "./hits.js";
 import { insights } from "./insights.js";
-import { buildRequest, fieldsFor, readSearch, searchable, WORDS_ONLY, writeSearch } from "./request.js";
+import { fieldsFor, readSearch, runSearch, searchable, WORDS_ONLY, writeSearch } from "./request.js";
+
+const QUOTED_CHARACTERS = 200;
 
 /**
  * @param {Context} context
@@ -41,15 +44,11 @@ export async function render(context, collection) {
     results.ariaBusy = "true";
     form.setFilterError("");
     try {
-      const explained = await Promise.all(
-        search.settings.map(async (setting) => {
-          const request = await buildRequest(source, search, setting);
-          return { request, ...(await call(`elanus/explain/${request.route}`, request.body, { signal })) };
-        }),
-      );
+      const explained = await Promise.all(search.settings.map((setting) => runSearch(source, search, setting, signal)));
       fill(
         results,
         explained.some(({ request }) => request.isWordsOnly) && notice("warn", WORDS_ONLY),
+        correction(collection, search, explained),
         outcome({ ...context, signal }, collection, search, explained, () => run(search)),
       );
     } catch (error) {
@@ -63,6 +62,22 @@ export async function render(context, collection) {
 
   if (initial.q) await run(initial);
   return [form.element, results];
+}
+
+/**
+ * Say which text was searched, unless that is simply the typed one, and link to the other choice.
+ * @param {Collection} collection
+ * @param {Search} search
+ * @param {Explained[]} explained
+ */
+function correction({ target }, search, explained) {
+  const href = collectionHref(target, "search", writeSearch({ ...search, isAsTyped: !search.isAsTyped }));
+  if (search.isAsTyped) return notice("info", "Searched for the text as typed. ", h("a", { href }, "Correct typos"));
+  const texts = new Set(explained.map(({ searched }) => searched).filter((text) => text !== search.q));
+  if (!texts.size) return null;
+  const shown = [...texts].map((text) => `“${plainText(text, QUOTED_CHARACTERS)}”`).join(" and ");
+  const asTyped = h("a", { href }, `Search for “${plainText(search.q, QUOTED_CHARACTERS)}” instead`);
+  return notice("info", "Typos were corrected: searched for ", h("strong", "", shown), ". ", asTyped);
 }
 
 /** @param {Searchable} source */
@@ -85,7 +100,7 @@ function outcome(context, collection, search, explained, onChange) {
   const onOpen = context.can("Query") ? (/** @type {Key} */ key) => openRow(context, collection, key, onChange) : null;
   const isComparison = explained.length > 1;
   const sides = explained.map((one, index) => {
-    const { results, request } = one;
+    const { results, request, searchedBody } = one;
     const map = collectionHref(
       collection.target,
       "map",
@@ -103,7 +118,7 @@ function outcome(context, collection, search, explained, onChange) {
       "Try other words, or loosen the filter. “Why not?” explains any missing row.",
     );
     const others = explained[1 - index]?.results;
-    const list = results.length ? hitList(collection, results, request.body, onOpen, others) : none;
+    const list = results.length ? hitList(collection, results, searchedBody, onOpen, others) : none;
     const title = `${isComparison ? `${"AB"[index]}: ` : ""}${counted(results.length, "hit")} in ${fields.join(" + ")}`;
     return { hits: card(title, link, list), beside: h("div", "stack", insights(context, collection, one)) };
   });

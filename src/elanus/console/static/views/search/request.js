@@ -1,6 +1,7 @@
 /** Turns what the user entered into a search request. The Search and Map tabs share it. */
 
 /** @import {Collection, Field, Key} from "../../lib/schema.js" */
+/** @import {Explained} from "./insights.js" */
 import { call } from "../../lib/api.js";
 import { parse } from "../../lib/json.js";
 import { parseParams } from "../../lib/params.js";
@@ -11,8 +12,8 @@ import { fetchRow, isVector, parseKey, scalarOutputs, valueIn } from "../../lib/
  * @typedef {{fields: string[], weights: number[], params: string}} Setting
  */
 /**
- * A search, as the URL stores it. It has two settings when they are compared.
- * @typedef {{by: string, q: string, filter: string, limit: number, settings: Setting[]}} Search
+ * A search, as the URL stores it. It has two settings when they are compared. Typos are corrected unless `isAsTyped`.
+ * @typedef {{by: string, q: string, filter: string, limit: number, settings: Setting[], isAsTyped?: boolean}} Search
  */
 /** @typedef {{route: "search" | "hybrid_search", body: Record<string, any>, isWordsOnly?: boolean}} Request */
 /** @typedef {{collection: Collection, questions: Map<string, number[]>}} Searchable `questions` have known embeddings. */
@@ -100,20 +101,21 @@ export function readSearch(source, query) {
     };
   });
   const limit = Math.min(LIMIT_MAX, Math.max(1, Math.floor(Number(query.get("limit"))) || 10));
-  return { by, q: query.get("q") ?? "", filter: query.get("filter") ?? "", limit, settings };
+  const isAsTyped = query.has("as_typed");
+  return { by, q: query.get("q") ?? "", filter: query.get("filter") ?? "", limit, settings, isAsTyped };
 }
 
 /**
  * Return the query of the URL that `readSearch` reads.
  * @param {Search} search
  */
-export function writeSearch({ by, q, filter, limit, settings }) {
+export function writeSearch({ by, q, filter, limit, settings, isAsTyped }) {
   const entries = settings.flatMap(({ fields, weights, params }, index) => {
     const fusion = fields.length > 1 ? weights.join() || BY_RANK : "";
     const members = Object.entries({ in: fields.join(), weights: fusion, params });
     return members.map(([name, value]) => [name + (index ? "2" : ""), value]);
   });
-  return { by, q, filter, limit: limit !== 10 && limit, ...Object.fromEntries(entries) };
+  return { by, q, filter, limit: limit !== 10 && limit, as_typed: isAsTyped && 1, ...Object.fromEntries(entries) };
 }
 
 /** @param {number} index Return the output field with the own score of that search of a hybrid search. */
@@ -128,7 +130,7 @@ export function scoreName(index) {
  * @param {Setting} setting
  * @returns {Promise<Request>}
  */
-export async function buildRequest(source, search, setting) {
+async function buildRequest(source, search, setting) {
   const { collection } = source;
   const chosen = setting.fields.map(
     (name) => /** @type {Field} */ (collection.fields.find((one) => one.name === name)),
@@ -144,13 +146,22 @@ export async function buildRequest(source, search, setting) {
     );
   }
   const params = parseParams(setting.params);
+  const corrects = search.by === "text" && !search.isAsTyped;
+  /** @param {Field} field */
+  const searchParamsFor = (field) => {
+    const isFullText = field.source?.kind === "BM25";
+    const own = {
+      ...(isFullText && corrects && { correct_typos: true }),
+      ...((fields.length === 1 || !isFullText) && params),
+    };
+    return Object.keys(own).length ? { params: own } : undefined;
+  };
   const searches = await Promise.all(
     fields.map(async (field) => ({
       annsField: field.name,
       data: [await queryFor(source, search, field)],
       filter: search.filter || undefined,
-      searchParams:
-        Object.keys(params).length && (fields.length === 1 || field.source?.kind !== "BM25") ? { params } : undefined,
+      searchParams: searchParamsFor(field),
     })),
   );
   const tags = {
@@ -173,6 +184,26 @@ export async function buildRequest(source, search, setting) {
   const each = searches.map((one) => ({ ...one, limit: Math.max(CANDIDATES, search.limit) }));
   shared.outputFields = [...shared.outputFields, ...fields.map((_, index) => scoreName(index))];
   return { route: "hybrid_search", body: { ...collection.target, search: each, rerank, ...shared } };
+}
+
+/**
+ * Run the search for one setting. `searched` is its text after the correction of typos, and `searchedBody` the request
+ * with that text.
+ * @param {Searchable} source
+ * @param {Search} search
+ * @param {Setting} setting
+ * @param {AbortSignal} signal
+ * @returns {Promise<Explained>}
+ */
+export async function runSearch(source, search, setting, signal) {
+  const request = await buildRequest(source, search, setting);
+  const explained = await call(`elanus/explain/${request.route}`, request.body, { signal });
+  const searched = explained.profile.details.query ?? search.q;
+  /** @param {Record<string, any>} one */
+  const corrected = (one) => (one.searchParams?.params.correct_typos ? { ...one, data: [searched] } : one);
+  const { body } = request;
+  const searchedBody = body.search ? { ...body, search: body.search.map(corrected) } : corrected(body);
+  return { ...explained, request, searched, searchedBody };
 }
 
 /**

@@ -9,6 +9,8 @@ relevance compares words, it favours full-text search.
 Elanus runs in process, and searches vectors exactly. It needs a Parquet file with the columns description, tags and
 embedding: by default the whole archive if present, or else the bundled sample, which mostly holds what dense searches
 find.
+
+`relevance_typos.py` then measures the correction of typos.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from bench.compare.cli import FULL_DATA, SAMPLE
+from bench.parts.relevance_typos import print_typos
 from bench.support.results import print_row, print_table
 from elanus.model.columns import Column
 from elanus.model.requests import (
@@ -159,16 +162,19 @@ async def answers(packages: pa.Table, questions: pa.Table, directory: str) -> di
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Print the table."""
+    """Print the tables."""
     parser = argparse.ArgumentParser(prog="python -m bench.parts.relevance", description=__doc__.split("\n\n")[0])
     known = next((path for path in (FULL_DATA, SAMPLE) if path.exists()), None)
     parser.add_argument("--packages", type=Path, default=known, help="Parquet file of packages (%(default)s)")
-    packages_file = parser.parse_args(arguments).packages
+    parser.add_argument("--typos", type=Path, metavar="DIRECTORY", help="more data for typos; see relevance_typos.py")
+    options = parser.parse_args(arguments)
+    packages_file = options.packages
     try:
         packages = pq.read_table(packages_file, columns=COLUMNS)
     except (OSError, TypeError, pa.ArrowInvalid) as error:
         parser.error(f"needs a Parquet file with the columns {', '.join(COLUMNS)}: {error}")
     questions = pq.read_table(SAMPLE.with_name("queries.parquet"))
+    descriptions = packages["description"].to_pylist()
     packages = packages.filter(pc.greater(pc.list_value_length(packages["tags"]), 0))
     relevances = relevance(questions["text"].to_pylist(), [" ".join(tags) for tags in packages["tags"].to_pylist()])
     judged = np.flatnonzero(relevances.any(axis=1))
@@ -182,6 +188,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         each = ndcg(relevances, hits)
         error = each.std(ddof=1) / np.sqrt(len(each))
         print_row(name, f"{each.mean():.3f}", f"{error:.3f}", np.count_nonzero(each == 0))
+    print_typos(descriptions, options.typos)
 
 
 if __name__ == "__main__":

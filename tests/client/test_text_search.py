@@ -105,6 +105,15 @@ def test_scores_are_each_searchs_own(client: MilvusClient, fusing: Any) -> None:
     assert rows[0].keys() == {"id", "text", "$score", "$scores"} and rows[-1]["$scores"]["words"] is None
 
 
+def test_scores_are_computed_if_the_server_leaves_them_out(client: MilvusClient, monkeypatch: Any) -> None:
+    search, fuse = partial(elanus.search_text, client, "both", "kestrel", scores=True), client.hybrid_search
+    expected = search()
+    monkeypatch.setattr(
+        client, "hybrid_search", lambda *call, **options: fuse(*call, **options | {"output_fields": ["text"]})
+    )
+    assert search() == expected
+
+
 def test_embeddings_get_the_text_as_typed(client: MilvusClient) -> None:
     meant = next(word for word in FILLERS if len(word) >= 5)
     typed = meant[:-2] + meant[-1] + meant[-2]

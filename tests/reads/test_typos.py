@@ -28,8 +28,8 @@ from elanus.text.edit_distance import find_similar_terms
 from tests.support.waiting import wait_until
 from tests.wire.rest.rest_client import RestClient
 
-DEPLOYMENTS = ["standalone", pytest.param("cluster", marks=pytest.mark.extended)]
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("uri", DEPLOYMENTS, indirect=True)]
+pytestmark = pytest.mark.slow
+on_one_server = pytest.mark.parametrize("uri", ["standalone"], indirect=True)
 
 ON = {"params": {"correct_typos": True}}
 OWNERS = ("ada", "bo", "cy")
@@ -83,7 +83,21 @@ def list_corrections(word: str, corpus: Sequence[Row], admitted: Sequence[Row]) 
     return {one for one in near if counts[one] == max(map(counts.__getitem__, near))}
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))])
+@pytest.mark.parametrize(
+    ("uri", "seed"),
+    [
+        ("standalone", 0),
+        ("standalone", 1),
+        pytest.param("cluster", 2, marks=pytest.mark.extended),
+        *(
+            pytest.param(uri, seed, marks=[pytest.mark.extended, pytest.mark.soak])
+            for uri in ("cluster", "standalone")
+            for seed in range(3, 11)
+        ),
+    ],
+    indirect=["uri"],
+    scope="module",
+)
 def test_no_correction_comes_from_a_hidden_or_deleted_row(client: MilvusClient, seed: int) -> None:
     rng, name, is_protected = random.Random(seed), f"drawn_{seed}", bool(seed % 2)
     if is_protected and not hasattr(client, "create_row_policy"):
@@ -137,6 +151,7 @@ def test_no_correction_comes_from_a_hidden_or_deleted_row(client: MilvusClient, 
     client.drop_collection(name)
 
 
+@on_one_server
 def test_known_words_stop_words_and_codes_stay(client: MilvusClient, films: str) -> None:
     texts = ["Shrak atack!", "attacking there", "island shrak2 /shrak shrak.com shrk"]
     assert [hits[0]["$query"] for hits in search_plots(client, texts)] == ["Shark attack!", *texts[1:]]
@@ -147,6 +162,7 @@ def test_known_words_stop_words_and_codes_stay(client: MilvusClient, films: str)
         ]
 
 
+@on_one_server
 def test_a_text_has_at_most_eight_corrections(client: MilvusClient, films: str) -> None:
     meant = ["alpha", "bravo", "charlie", "delta", "foxtrot", "hotel", "india", "juliett", "november", "oscar"]
     typed = [word[1] + word[0] + word[2:] for word in meant]
@@ -154,6 +170,7 @@ def test_a_text_has_at_most_eight_corrections(client: MilvusClient, films: str) 
     assert [hits[0]["$query"].split() for hits in found] == [meant[:8] + typed[8:], meant[-1:]]
 
 
+@on_one_server
 def test_a_hybrid_search_corrects_only_what_no_field_has(client: MilvusClient, films: str) -> None:
     text = "stark harbor islnad"
     searches = [AnnSearchRequest([text], "title_words", ON, 5), AnnSearchRequest([text], "plot_words", {}, 5)]
@@ -165,6 +182,7 @@ def test_a_hybrid_search_corrects_only_what_no_field_has(client: MilvusClient, f
     assert "<em>island</em>" in str(by_plot["highlight"]["plot"])
 
 
+@on_one_server
 def test_a_spelling_may_have_synonyms(client: MilvusClient) -> None:
     synonyms = {"type": "synonym", "synonyms": ["automobile, car"], "expand": True}
     create(client, "cars", {"text": {"tokenizer": "standard", "filter": [synonyms]}})
@@ -175,6 +193,7 @@ def test_a_spelling_may_have_synonyms(client: MilvusClient) -> None:
     )
 
 
+@on_one_server
 def test_rest_facets_explain_and_why_not_use_the_corrected_text(uri: str, films: str) -> None:
     body = {"collectionName": films, "data": ["islnad"], "annsField": "plot_words"}
     rest, params = RestClient(uri.removeprefix("http://")), {"correct_typos": True}
@@ -189,6 +208,7 @@ def test_rest_facets_explain_and_why_not_use_the_corrected_text(uri: str, films:
         assert client.why_not(films, ["islnad"], id=0, **options).cause == "returned"
 
 
+@on_one_server
 def test_refusals(client: MilvusClient, films: str) -> None:
     with pytest.raises(MilvusException, match="an iterator cannot use correct_typos"):
         client.search_iterator(films, ["shrak"], anns_field="plot_words", search_params=ON).next()

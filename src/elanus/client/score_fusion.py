@@ -57,12 +57,17 @@ def search_adding_scores(
     shared = {name: body[name] for name in body.keys() & _SHARED_MEMBERS}
     rankings = [search(shared | part) for part in body["search"]]
     hits = add_scores(rankings, key)
+    set_own_scores(hits, rankings, key, scores)
+    offset = body.get("offset", 0)
+    return hits[offset : offset + body.get("limit", DEFAULT_LIMIT)]
+
+
+def set_own_scores(hits: Sequence[Hit], rankings: Sequence[Sequence[Hit]], key: str, scores: Collection[str]) -> None:
+    """Give each hit its score in each ranking, or None, under that ranking's name in `scores`."""
     for name, ranking in zip(scores, rankings, strict=False):
         scores_by_key = {_identify(hit, key): hit[_SCORE] for hit in ranking}
         for hit in hits:
             hit[name] = scores_by_key.get(_identify(hit, key))
-    offset = body.get("offset", 0)
-    return hits[offset : offset + body.get("limit", DEFAULT_LIMIT)]
 
 
 def add_scores(rankings: Sequence[Sequence[Hit]], key: str) -> list[Hit]:

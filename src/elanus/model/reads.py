@@ -159,6 +159,8 @@ class TermStatisticsRequest(msgspec.Struct, frozen=True):
 
     field_id: int
     terms: np.ndarray
+    stops_when_found: bool = False
+    """Whether it matters only which terms occur. A node may then skip the segments after it has found them all."""
 
 
 class TermStatistics(msgspec.Struct, frozen=True):

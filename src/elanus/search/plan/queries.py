@@ -510,19 +510,26 @@ def _have_doubled(parts: Sequence[QueryResult]) -> bool:
 
 
 class TermCountPlan(SegmentQueryPlan):
-    """Counts the BM25 statistics of `read.terms` over all visible rows. Its filter matches every row."""
+    """Counts the BM25 statistics of `read.terms` over the visible rows that match the filter."""
 
     _terms: list[TermStatistics] = []
+    _found: set[int] = set()
+    """The positions of the terms that have occurred, if the read `stops_when_found`."""
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
         reader = self.readers[position]
         request = self.read.terms
         assert request is not None
+        if request.stops_when_found and len(self._found) == len(request.terms):
+            return
         mask: RowMask | None = yield from self._selection.select(reader, budget)
         if may_lack_terms(reader, request.field_id):
             mask = without_nulls(reader, request.field_id, mask)
         cost_us, count = plan_term_count(reader, request, mask)
-        self._terms.append(count() if budget.covers(cost_us) else (yield cost_us, count))
+        statistics: TermStatistics = count() if budget.covers(cost_us) else (yield cost_us, count)
+        self._terms.append(statistics)
+        if request.stops_when_found:
+            self._found.update(statistics.holder_counts.nonzero()[0].tolist())
 
     def merge(self) -> None:
         assert self.read.terms is not None

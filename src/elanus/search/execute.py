@@ -28,7 +28,7 @@ from elanus.search.masks import MaskContext
 from elanus.search.pending import StartedRead, WaitReason, defer, finish
 from elanus.search.plan.drivers import Offloader
 from elanus.search.plan.filtering import FilteredPlan
-from elanus.search.plan.queries import SegmentQueryPlan, TermCountPlan
+from elanus.search.plan.queries import SegmentQueryPlan, TermCountPlan, TermPresencePlan
 from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.cache.derived import DerivedCache
 from elanus.segment.cache.files import CachedFile
@@ -87,7 +87,9 @@ class SegmentExecutor:
         masking = self.masking
         vector = read.vector
         if vector is None:
-            plan_class = SegmentQueryPlan if read.terms is None else TermCountPlan
+            plan_class = SegmentQueryPlan
+            if read.terms is not None:
+                plan_class = TermPresencePlan if read.terms.stops_when_found else TermCountPlan
             return plan_class(
                 readers,
                 read=read,

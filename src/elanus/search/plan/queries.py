@@ -513,25 +513,31 @@ class TermCountPlan(SegmentQueryPlan):
     """Counts the BM25 statistics of `read.terms` over the visible rows that match the filter."""
 
     _terms: list[TermStatistics] = []
-    _found: set[int] = set()
-    """The positions of the terms that have occurred, if the read `stops_when_found`."""
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
         reader = self.readers[position]
         request = self.read.terms
         assert request is not None
-        if request.stops_when_found and len(self._found) == len(request.terms):
-            return
         mask: RowMask | None = yield from self._selection.select(reader, budget)
         if may_lack_terms(reader, request.field_id):
             mask = without_nulls(reader, request.field_id, mask)
         cost_us, count = plan_term_count(reader, request, mask)
-        statistics: TermStatistics = count() if budget.covers(cost_us) else (yield cost_us, count)
-        self._terms.append(statistics)
-        if request.stops_when_found:
-            self._found.update(statistics.holder_counts.nonzero()[0].tolist())
+        self._terms.append(count() if budget.covers(cost_us) else (yield cost_us, count))
 
     def merge(self) -> None:
         assert self.read.terms is not None
         terms = sum_statistics(self._terms, self.read.terms)
         self.parts[0] = QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
+
+
+class TermPresencePlan(TermCountPlan):
+    """Counts only until every term has occurred, for a read that `stops_when_found`."""
+
+    _found: set[int] = set()
+    """Positions of terms that have occurred. On several threads it may miss some, which only delays the stop."""
+
+    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
+        assert self.read.terms is not None
+        if len(self._found) < len(self.read.terms.terms):
+            yield from super().read_segment(position, budget)
+            self._found.update(self._terms[-1].holder_counts.nonzero()[0].tolist())

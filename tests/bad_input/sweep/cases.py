@@ -9,7 +9,14 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from elanus.base.limits import OUTPUT_FIELD_COUNT_MAX, QUERY_COUNT_MAX, SORT_KEY_COUNT_MAX, SUB_SEARCH_COUNT_MAX
+from elanus.base.limits import (
+    OUTPUT_FIELD_COUNT_MAX,
+    QUERY_COUNT_MAX,
+    SORT_KEY_COUNT_MAX,
+    SUB_SEARCH_COUNT_MAX,
+    TYPO_CHARACTERS_MAX,
+    TYPO_TEXT_COUNT_MAX,
+)
 from elanus.wire.proto.messages import messages
 from tests.bad_input.sweep.encoding import Repeated, Request, encode_json, encode_message
 
@@ -263,6 +270,27 @@ add(
     QUERIES,
 )
 add("text_terms", lambda n: grpc_queries(VARCHAR, [" ".join(numbered("w%d", n))], "words"))
+
+
+def add_typos(name: str, texts: Callable[[int], Any], counts: tuple[int, ...]) -> None:
+    def grpc(n: int) -> Request:
+        params = {"anns_field": "words", "topk": 1000, "correct_typos": True}
+        return grpc_search(params, placeholder_group=placeholders(VARCHAR, texts(n)), output_fields=["$query"])
+
+    def rest(n: int) -> Request:
+        params = {"correct_typos": True}
+        return rest_search(annsField="words", data=texts(n), searchParams=params, outputFields=["$query"])
+
+    add(f"typo_{name}", grpc, rest, counts)
+
+
+def misspell(form: str, n: int) -> list[str]:
+    """Return distinct words that no row has."""
+    return [word.translate(str.maketrans("0123456789", "abcdefghij")) for word in numbered(form, n)]
+
+
+add_typos("texts", lambda n: [f"w1 {word}" for word in misspell("%d" + "z" * 33, n)], (TYPO_TEXT_COUNT_MAX,))
+add_typos("words", lambda n: [" ".join(["w1", *misspell("%d", n)])], (TYPO_CHARACTERS_MAX // 8 - 1,))
 add("uneven_texts", lambda n: grpc_queries(VARCHAR, [" ".join(numbered("w%d", n)), *["w1"] * 16000], "words"))
 
 

@@ -9,7 +9,7 @@ import pytest
 from elanus.base.jit import is_compiled
 from elanus.expr.binding.bound_tree import MatchText
 from elanus.functions.bm25 import few_counts, term_counts
-from elanus.index.columns.sparse import SparseVectors, pack_sparse_queries, query_terms
+from elanus.index.columns.sparse import SparseVectors, hash_term, pack_sparse_queries, query_terms
 from elanus.index.compiled.text_postings import WINDOW, best_documents, count_documents, mark_phrase, unpack_lists
 from elanus.index.contract import RowMask
 from elanus.index.inverted_index import text_format
@@ -17,7 +17,7 @@ from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B
 from elanus.index.inverted_index.sparse_interim import build_postings
 from elanus.index.inverted_index.term_statistics import term_statistics
 from elanus.index.inverted_index.text_builds import build_compressed_postings
-from elanus.index.inverted_index.text_postings import TextPostings
+from elanus.index.inverted_index.text_postings import MANY_TERMS, TextPostings
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.model.columns import Column
 from elanus.model.types import Metric
@@ -89,6 +89,18 @@ def test_bm25_scores_and_statistics_are_those_of_a_scan(texts: Column, has_posit
             )
             assert (counted.row_count, counted.token_count) == (scanned.row_count, scanned.token_count)
             assert counted.holder_counts.tolist() == scanned.holder_counts.tolist()
+
+
+def test_a_lookup_of_many_terms_equals_those_of_few(texts: Column) -> None:
+    parts, rng = build_compressed_postings("", MATCHED, texts), np.random.default_rng(4)
+    known = np.array([hash_term(term) for term in rng.choice(VOCABULARY, MANY_TERMS)], np.uint32)
+    dimensions = np.unique(np.concatenate([known, known + 1, np.array([0, 2**32 - 2], np.uint32)]))
+    file = AbsentBytes(parts)
+    index = TextPostings(file.data, file)
+    # The first reads only some of the dictionary, and the last follows the verification of all of it.
+    for chosen in (dimensions[:MANY_TERMS], dimensions, dimensions):
+        together = np.array(index.holders(chosen))
+        assert together.tolist() == np.hstack([index.holders(few) for few in np.array_split(chosen, 8)]).tolist()
 
 
 @pytest.mark.sampled(1)

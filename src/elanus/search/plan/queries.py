@@ -510,7 +510,7 @@ def _have_doubled(parts: Sequence[QueryResult]) -> bool:
 
 
 class TermCountPlan(SegmentQueryPlan):
-    """Counts the BM25 statistics of `read.terms` over all visible rows. Its filter matches every row."""
+    """Counts the BM25 statistics of `read.terms` over the visible rows that match the filter."""
 
     _terms: list[TermStatistics] = []
 
@@ -528,3 +528,16 @@ class TermCountPlan(SegmentQueryPlan):
         assert self.read.terms is not None
         terms = sum_statistics(self._terms, self.read.terms)
         self.parts[0] = QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
+
+
+class TermPresencePlan(TermCountPlan):
+    """Counts only until every term has occurred, for a read that `stops_when_found`."""
+
+    _found: set[int] = set()
+    """Positions of terms that have occurred. On several threads it may miss some, which only delays the stop."""
+
+    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
+        assert self.read.terms is not None
+        if len(self._found) < len(self.read.terms.terms):
+            yield from super().read_segment(position, budget)
+            self._found.update(self._terms[-1].holder_counts.nonzero()[0].tolist())

@@ -6,8 +6,10 @@ import asyncio
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from unittest import mock
 
 import numpy as np
+import pyarrow as pa
 import pytest
 
 from elanus.base.errors import ElanusError
@@ -16,6 +18,7 @@ from elanus.base.runtime.thread_pools import ThreadPool
 from elanus.expr import evaluate, parse_filter
 from elanus.expr.binding.bound_tree import cost
 from elanus.expr.filters import parsing_us
+from elanus.expr.operators import like
 from elanus.expr.operators.like import compile_like
 from elanus.expr.parsing.lexer import unquote
 from elanus.model.columns import Column
@@ -106,3 +109,12 @@ def test_a_cancelled_filter_stops_at_its_next_predicate() -> None:
 @pytest.mark.parametrize("before", range(6))
 def test_a_surrogate_pair_is_joined_wherever_a_chunk_ends(before: int) -> None:
     assert unquote('"' + "a" * before + "\\ud83d\\ude00" * 6000 + '"') == "a" * before + "😀" * 6000
+
+
+def test_a_costly_pattern_is_matched_in_several_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    values, pattern = pa.array(map(str, range(1000)), pa.large_string()), like.compile_regex("1.3|9$")
+    expected = pattern.matches(values)
+    checks = mock.Mock()
+    monkeypatch.setattr(like, "_CALL_POSITIONS_MAX", 5000)
+    monkeypatch.setattr(like, "check_cancelled", checks)
+    assert pattern.matches(values).tolist() == expected.tolist() and checks.call_count > 5

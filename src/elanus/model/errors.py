@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
-from elanus.base.errors import Action, ElanusError
+from elanus.base.errors import Action, ElanusError, abbreviate
 
 
 class RequestError(ElanusError):
@@ -104,7 +104,7 @@ class _NamedError(ElanusError):
     keys: ClassVar[tuple[str, ...]] = ()
 
     def __init__(self, *values: object, prefix: str = "") -> None:
-        fields = "".join(f"[{key}={value}]" for key, value in zip(self.keys, values, strict=True))
+        fields = "".join(f"[{key}={abbreviate(str(value))}]" for key, value in zip(self.keys, values, strict=True))
         super().__init__(f"{prefix}: {self.template}{fields}" if prefix else f"{self.template}{fields}")
 
 

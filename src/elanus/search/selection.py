@@ -130,7 +130,7 @@ class Selection(msgspec.Struct):
         if keys is not None:
             cost_us = SEGMENT_US + HIT_US * len(keys) + reader.decode_us((reader.primary_id,), len(keys))
             if isinstance(root, And):
-                cost_us += len(keys) * filter_row_us(reader, filter_)
+                cost_us += len(keys) * filter_row_us(reader, filter_) + _estimate_long_us(filter_)
                 cost_us += estimate_analysis_us(reader, filter_, len(keys))
                 cost_us += reader.decode_us(tuple(filter_.field_ids), len(keys))
             call: Callable[[], Rows] = partial(_look_up_keys, reader, filter_)
@@ -158,7 +158,7 @@ class Selection(msgspec.Struct):
                 # A scan can take short steps.
                 return (yield from self._scan(reader, filter_, None, budget, lookups))
             if listing.tested:
-                cost_us += estimate_analysis_us(reader, filter_, listing.row_estimate)
+                cost_us += estimate_analysis_us(reader, filter_, listing.row_estimate) + _estimate_long_us(filter_)
             call = listing.run
         rows: Rows = call() if budget.covers(cost_us) else (yield cost_us, call)
         return RowMask.of_rows(rows, row_count), cost_us
@@ -302,9 +302,14 @@ def _list_predicates(root: Tree) -> list[Tree]:
     return predicates
 
 
+def _estimate_long_us(filter_: Filter) -> float:
+    """Estimate what a long filter's predicates cost however few rows they test, in microseconds."""
+    return _PLANNED_PREDICATE_US * max(0, filter_.predicate_count - INLINE_PREDICATES_MAX)
+
+
 def _plan_scan(scan: UncachedMask, filter_: Filter) -> tuple[float, int]:
     """Return the estimated microseconds to evaluate a filter by a scan, and into how many row ranges to split it."""
-    cost_us = SEGMENT_US + scan.cost_us(filter_)
+    cost_us = SEGMENT_US + scan.cost_us(filter_) + _estimate_long_us(filter_)
     return cost_us, count_scan_steps(scan, filter_, cost_us)
 
 

@@ -133,6 +133,7 @@ FILTERS: dict[str, Callable[[int], str]] = {
     "matched_terms": lambda n: f'text_match(text, "{" ".join(numbered("w%d", n))}")',
     "phrase": lambda n: f'phrase_match(text, "{" ".join(numbered("w%d", n))}", 1000)',
     "polygon": lambda n: f'st_touches(place, "POLYGON(({ring(n)}))")',
+    "indexed_regex": lambda n: 'label =~ "' + "|".join(numbered("%d|w1.{20}x", n)) + '"',
 }
 for number, (name, text) in enumerate(FILTERS.items()):
     if number % 2:

@@ -161,6 +161,7 @@ def _fill(root: MilvusClient) -> None:
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("n", DataType.INT64)
     schema.add_field("text", DataType.VARCHAR, max_length=500, enable_analyzer=True, enable_match=True)
+    schema.add_field("label", DataType.VARCHAR, max_length=100)
     schema.add_field("tags", DataType.ARRAY, element_type=DataType.INT64, max_capacity=4)
     schema.add_field("meta", DataType.JSON)
     schema.add_field("place", DataType.GEOMETRY)
@@ -170,12 +171,14 @@ def _fill(root: MilvusClient) -> None:
     schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["words"]))
     for field, metric in (("vector", "L2"), ("words", "BM25"), ("sparse", "IP")):
         indexes.add_index(field, metric_type=metric)
+    indexes.add_index("label", index_type="INVERTED")
     root.create_collection(COLLECTION, schema=schema, index_params=indexes)
     rows = [
         {
             "id": key,
             "n": key % 100,
             "text": " ".join(f"w{word}" for word in rng.integers(5000, size=15)),
+            "label": " ".join(f"w{word}" for word in rng.integers(2000, size=8)) if key % 2 else "",
             "tags": [key % 7, key % 11],
             "meta": {"a": key % 10},
             "place": "POINT ({:.4f} {:.4f})".format(*rng.random(2)),

@@ -174,7 +174,7 @@ class KeyLookups:
         count = self.row_count
         return Lookup(
             self.index_type,
-            _TEXT_COST * len(self.keys) + count,
+            _TEXT_COST * pattern.cost_factor * len(self.keys) + count,
             count,
             lambda: self.postings.mask(np.flatnonzero(pattern.matches(self.keys))),
             self.known,

@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from elanus.base.errors import abbreviate
 from elanus.base.limits import NAME_LENGTH_MAX
 from elanus.model.errors import BadParameterError, CollectionNotFoundError, DatabaseNameError, RequestError
 from elanus.model.requests import CollectionRequest, Request
@@ -27,7 +28,7 @@ def collection_name_fault(name: str) -> str:
     if not name:
         return "collection name should not be empty"
     fault = name_fault("collection", name)
-    return fault and f"Invalid collection name: {name}. {fault}"
+    return fault and f"Invalid collection name: {abbreviate(name)}. {fault}"
 
 
 def check_collection_name(name: str) -> None:

@@ -228,7 +228,9 @@ def test_roll_from_the_previous_release(cluster: RollingCluster, order: Sequence
         wait_until(lambda: cluster.has_default_index(load.client, "numbers", "number"))
         wait_until(lambda: cluster.has_default_index(load.client, pages.COLLECTION, "place"))
         check_default_indexes(load.client)
-    assert not list(tmp_path.rglob("index-*.sign_codes*")), "a rollback is still possible"
+    elanus.import_table(load.client, "goods", [{"id": 1, "text": "kettle", "Product Name": "steel"}])
+    (function,) = load.client.describe_collection("goods")["functions"]
+    assert "$meta" not in str(function["params"]), "a rollback is still possible"
     assert all(f"protocol.behind active={NEWEST_VERSION - 1}" in one.said() for one in cluster.current.values())
     assert not cluster.faults()
 

@@ -145,6 +145,11 @@ def test_the_command_suggests_and_corrects(server: LocalServer, client: MilvusCl
     assert search("kestrle", "--correct-typos") == (search("kestrel")[0], 'Searched for "kestrel".\n')
     printed, _ = run(capsys, "search", "both", "kestrle", "--from", server.uri, "--correct-typos", "--json")
     assert json.loads(printed)[0]["$query"] == "kestrel"
+    assert (
+        json.loads(search("kestrle", "--correct-typos", "--columns", "$query", "--json")[0])[0]["$query"] == "kestrel"
+    )
+    rows = elanus.search_text(client, "words", "kestrle", output_fields=["$query"], correct_typos=True)
+    assert rows[0]["$query"] == "kestrel"
     assert "query=kestrel" in run(capsys, "explain", "both", "kestrle", "--from", server.uri, "--correct-typos")[0]
     assert "BM25" in fails(capsys, "search", "words", "--like", "1", "--from", server.uri, "--correct-typos")
 

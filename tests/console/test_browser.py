@@ -296,7 +296,6 @@ def test_users_text_stays_text_and_long_ids_are_exact(uri: str, open_tab: OpenTa
     assert (edited[MARKUP], edited["half"]) == (MARKUP, other["half"]), "the other fields are unchanged"
 
 
-@pytest.mark.soak
 def test_typos_are_corrected_unless_the_user_declines(uri: str, open_tab: OpenTab) -> None:
     rows = [{"id": 1, "text": "A kestrel hovers over the field"}, {"id": 2, "text": "An owl sleeps in the barn"}]
     with closing(elanus.connect(uri)) as client:
@@ -318,10 +317,13 @@ def test_typos_are_corrected_unless_the_user_declines(uri: str, open_tab: OpenTa
     tab.page.get_by_role("link", name="Search for “kestrle <b>” instead").click()
     tab.shows("Searched for the text as typed.")
     tab.shows("0 hits in words")
+    tab.field("Query").press("Enter")
+    tab.shows("Searched for the text as typed.")
     tab.page.get_by_role("link", name="Correct typos").click()
     tab.shows("1 hit in words")
 
 
+@pytest.mark.soak
 def test_pages_show_every_row_once_in_any_order(uri: str, open_tab: OpenTab) -> None:
     choices: dict[str, list[Any]] = {
         "Float": [-0.1, 0.1, 0.7],

@@ -112,6 +112,7 @@ def test_downloads_refuse_only_a_join(is_join: bool, monkeypatch: pytest.MonkeyP
     run(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.soak
 @pytest.mark.apart
 @pytest.mark.skipif(sys.platform != "linux", reason="measures anonymous memory")

@@ -28,8 +28,9 @@ def search_corrected(body: Body, search: Callable[[Body], list[Hit]]) -> list[Hi
 
     Such a server ignores the parameter, and either refuses the output field or leaves it out.
     """
+    outputs = list(dict.fromkeys([*body["outputFields"], SEARCHED_TEXT]))
     try:
-        hits = search(with_correction(body) | {"outputFields": [*body["outputFields"], SEARCHED_TEXT]})
+        hits = search(with_correction(body) | {"outputFields": outputs})
     except ElanusError as error:
         if SEARCHED_TEXT in error.message:
             return None

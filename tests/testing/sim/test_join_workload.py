@@ -13,6 +13,7 @@ def test_joins_are_committed_under_faults() -> None:
     assert any(event.what == "join.committed" for event in outcome.trace.events)
 
 
+@pytest.mark.extended
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(40))
 def test_no_join_loses_or_revives_a_row(seed: int) -> None:

@@ -38,8 +38,9 @@ export function searchForm(source, initial, onSearch) {
   let editors = [];
   const settings = () => editors.map((editor) => editor.value());
   const submit = () => {
-    if (text.value)
-      onSearch({ by, q: text.value, filter: filter.value(), limit: limit.valueAsNumber, settings: settings() });
+    const q = text.value;
+    const isAsTyped = initial.isAsTyped && q === initial.q;
+    if (q) onSearch({ by, q, filter: filter.value(), limit: limit.valueAsNumber, settings: settings(), isAsTyped });
   };
   const toggleComparison = () => {
     const [first, second] = settings();

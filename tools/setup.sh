@@ -30,6 +30,11 @@ as_root() {
     fi
 }
 
+# On a Mac, the versions in the lock file have wheels only for Apple silicon with macOS 15 or later.
+lock_has_wheels() {
+    [ "$(uname -s)" != Darwin ] || { [ "$(uname -m)" = arm64 ] && [ "$(sw_vers -productVersion | cut -d. -f1)" -ge 15 ]; }
+}
+
 without_venv=
 chosen=
 for candidate in ${PYTHON:+"$PYTHON"} python3 python3.14 python3.13 python3.12 python3.11; do
@@ -59,7 +64,7 @@ if ! version_of .venv/bin/python >/dev/null; then
     "$chosen" -m venv .venv
 fi
 echo "Installing Elanus into .venv with what it needs for: $1 (once; a minute or two)"
-if [ "$1" = dev ]; then locked="--constraint requirements-dev.lock"; else locked=; fi
+if [ "$1" = dev ] && lock_has_wheels; then locked="--constraint requirements-dev.lock"; else locked=; fi
 # shellcheck disable=SC2086 - two words or none
 sh tools/install.sh .venv/bin/python $locked --editable ".[$1]"
 .venv/bin/python -m compileall -q src/elanus

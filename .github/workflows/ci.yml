@@ -57,6 +57,21 @@ jobs:
       - run: python -m pip install --constraint requirements-dev.lock . pytest hypothesis psutil
       - run: python tools/test_platform.py
 
+  # As a newcomer would: without the lock file, which hides a release that has no wheel.
+  mac-demo:
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 20
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-14, macos-15]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: make demo PYTHON=python
+
   wine:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
@@ -75,7 +90,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
-      - run: make --keep-going test-versions test-integrations
+      - run: make --keep-going test-wheels test-versions test-integrations
 
   # The cluster tests need root: they install etcd and Ceph and create network namespaces.
   extended:

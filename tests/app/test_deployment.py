@@ -14,6 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+import yaml
 from packaging.requirements import Requirement
 
 from elanus.app.cli import parser
@@ -122,9 +123,20 @@ def test_intel_macs_get_only_releases_with_wheels(python: str, name: str, first_
     assert is_admitted("arm64") and not is_admitted("x86_64")
 
 
+def workflow_job(name: str) -> Any:
+    return yaml.safe_load((ROOT / ".github" / "workflows" / "ci.yml").read_text())["jobs"][name]
+
+
 def test_portable_job_runs_on_a_macos_that_the_locked_faiss_supports() -> None:
-    versions = re.findall(r"\bmacos-(\d+)", (ROOT / ".github" / "workflows" / "ci.yml").read_text())
+    job = workflow_job("portable")
+    versions = re.findall(r"\bmacos-(\d+)", str(job["strategy"]))
     assert versions and min(map(int, versions)) >= 15
+
+
+def test_the_demo_runs_on_both_supported_versions_of_macos() -> None:
+    job = workflow_job("mac-demo")
+    assert job["strategy"]["matrix"]["os"] == ["macos-14", "macos-15"]
+    assert job["steps"][-1]["run"].startswith("make demo")
 
 
 # --- the chart ------------------------------------------------------------------------------------------------------

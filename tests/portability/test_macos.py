@@ -12,6 +12,7 @@ import mmap
 import os
 import select
 import socket
+import subprocess
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -23,11 +24,21 @@ from elanus.client.endpoint import Endpoint
 from elanus.testing.conformance import platform
 
 MAC = macos.MacOS()
+LINUX_TCP_KEEPIDLE = 4
 
 
 def test_daemon_is_spawned_without_a_bare_fork(tmp_path: Path) -> None:
     assert "fork" not in " ".join(MAC.daemon_command("pass"))
     platform.a_daemon_gets_its_arguments_and_reports_on_a_pipe(MAC, str(tmp_path))
+
+
+def test_children_are_detached_without_a_fork(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(subprocess, "_fork_exec", lambda *_: pytest.fail("fork handlers would run"))
+    platform.a_daemon_gets_its_arguments_and_reports_on_a_pipe(MAC, str(tmp_path))
+    with open(os.devnull) as leaked, open(fcntl.fcntl(leaked, fcntl.F_DUPFD, 100)) as inheritable:
+        code = "import os; print(os.getsid(0) == os.getpid(), max(map(int, os.listdir('/dev/fd'))))"
+        is_leader, highest = MAC.start_python(code, stdout=subprocess.PIPE).communicate()[0].split()
+        assert is_leader == b"True" and int(highest) < inheritable.fileno()
 
 
 def test_memory_comes_from_libproc_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -90,7 +101,7 @@ def test_reads_stay_below_two_gibibytes(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_idle_time_of_keepalive_is_set_under_its_macos_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    option = getattr(socket, "TCP_KEEPIDLE", None) or socket.TCP_KEEPALIVE
+    option = getattr(socket, "TCP_KEEPALIVE", LINUX_TCP_KEEPIDLE)
     monkeypatch.delattr(socket, "TCP_KEEPIDLE", raising=False)
     monkeypatch.setattr(socket, "TCP_KEEPALIVE", option, raising=False)
     with socket.create_server(("127.0.0.1", 0)) as server:

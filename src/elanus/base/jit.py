@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import os
 import pickle
-import subprocess
 import sys
 import threading
 import zlib
@@ -25,13 +24,13 @@ from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
+from subprocess import PIPE
 from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, ParamSpec, TypeVar
 
 from elanus.base.compat import AssignableAliases
 from elanus.base.errors import UnavailableError
 from elanus.base.platform import SYSTEM
-from elanus.base.platform.interpreter import python_command
 from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
 from elanus.base.runtime.thread_pools import BACKGROUND_NICENESS
 
@@ -236,21 +235,17 @@ def run_compiler(name: str, code: str, request: bytes) -> bytes | None:
     """Run Python code that compiles the kernel `name` in a subprocess. Return its output, or None if it fails."""
     CompileListener.notify(name)
     try:
-        ended = subprocess.run(
-            python_command(code),
-            input=request,
-            capture_output=True,
-            check=False,
-            **SYSTEM.own_process_group,  # finish compiling even if this process is interrupted
-        )
+        # In a group of its own, it finishes compiling even if this process is interrupted.
+        with SYSTEM.start_python(code, stdin=PIPE, stdout=PIPE, stderr=PIPE) as compiler:
+            output, errors = compiler.communicate(request)
     except (OSError, UnavailableError) as error:
         CompileListener.fail(name, f"the compiler did not start: {error}")
         return None
-    if ended.returncode:
-        output = ended.stderr.decode(errors="replace").strip()[-ERROR_CHARACTERS_MAX:]
-        CompileListener.fail(name, f"the compiler exited with status {ended.returncode}: {output}")
+    if compiler.returncode:
+        reason = errors.decode(errors="replace").strip()[-ERROR_CHARACTERS_MAX:]
+        CompileListener.fail(name, f"the compiler exited with status {compiler.returncode}: {reason}")
         return None
-    return bytes(ended.stdout)
+    return bytes(output)
 
 
 @contextmanager

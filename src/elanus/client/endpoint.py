@@ -13,6 +13,9 @@ from http.client import HTTPException, HTTPResponse
 from typing import Final, Protocol
 from urllib.parse import SplitResult, unquote, urlsplit
 
+from elanus.base.platform.authorities import find_fallback_authorities
+from elanus.http.unix_buffers import enlarge_buffers
+
 _UNIX: Final = "unix:"
 _PROXY_VARIABLES: Final = ("grpc_proxy", "https_proxy", "http_proxy")
 """In gRPC's order. It reads only the lower-case names."""
@@ -55,7 +58,7 @@ class TlsSettings:
     @cached_property
     def context(self) -> ssl.SSLContext:
         """The context, which trusts the same certificates as gRPC."""
-        authority = self.authority or os.environ.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH") or None
+        authority = self.authority or os.environ.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH") or find_fallback_authorities()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if authority:
@@ -134,6 +137,7 @@ class Endpoint:
 def _open_unix(path: str, timeout_s: float | None) -> socket.socket:
     opened = socket.socket(socket.AF_UNIX)
     try:
+        enlarge_buffers(opened)
         opened.settimeout(timeout_s)
         opened.connect(path)
     except BaseException:

@@ -102,6 +102,9 @@ class DirectConnection(asyncio.Protocol):
         self._is_paused = False
         self._free()
 
+    def has_request(self) -> bool:
+        return self._running is not None or self._waits()
+
     def retire(self) -> None:
         """Close after the request in flight."""
         if not self._is_ending and not self._is_closed:

@@ -69,6 +69,9 @@ class Http1Connection(asyncio.Protocol):
         if self._task is None:
             self._next()
 
+    def has_request(self) -> bool:
+        return self._task is not None or self._waits()
+
     def retire(self) -> None:
         """Close after the request in flight, or after the next one if the connection is in active use."""
         self._is_ending = True

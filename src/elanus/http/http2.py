@@ -127,6 +127,9 @@ class Http2Connection(asyncio.Protocol):
         self._close_when_done()
 
     # --- shutdown ---------------------------------------------------------------------------------------------------
+    def has_request(self) -> bool:
+        return bool(self._calls.open or self._sender.waiting)
+
     def retire(self) -> None:
         """Start a graceful shutdown: send GOAWAY and finish the requests already sent."""
         if not self._is_ending:

@@ -12,6 +12,7 @@ from elanus.http.http1 import Http1Connection
 from elanus.http.http2 import Http2Connection
 from elanus.http.limits import GREETING_S_MAX
 from elanus.http.server_state import ServerState
+from elanus.http.unix_buffers import enlarge_buffers
 
 
 class ProtocolDetector(asyncio.Protocol):
@@ -23,6 +24,8 @@ class ProtocolDetector(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        if not isinstance(transport.get_extra_info("peername"), tuple) and (own := transport.get_extra_info("socket")):
+            enlarge_buffers(own)
         self._timer = self._host.loop.call_later(GREETING_S_MAX, self._transport.abort)
         self._host.begin_handshake(self)
 
@@ -45,6 +48,9 @@ class ProtocolDetector(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._timer.cancel()
         self._host.ended(self)
+
+    def has_request(self) -> bool:
+        return False
 
     def retire(self) -> None:
         """Close at once, since there is no request yet."""

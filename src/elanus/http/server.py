@@ -73,6 +73,10 @@ class Server:
             return _Full()
         return ProtocolDetector(host) if tls is None else TlsTransport(host, tls(), ProtocolDetector(host))
 
+    def has_requests(self) -> bool:
+        """Return whether a request is in flight, even one whose client has gone."""
+        return bool(self._host.left) or any(connection.has_request() for connection in self._host.connections)
+
     def retire_connections(self) -> None:
         """Close the present connections after their requests in flight. New ones are still accepted."""
         for connection in tuple(self._host.connections):

@@ -19,6 +19,10 @@ NO_CONTENT: Final = 204
 class Connection(Protocol):
     """A connection of any protocol, as the server sees it."""
 
+    def has_request(self) -> bool:
+        """Return whether a request is being received, run or answered."""
+        ...
+
     def retire(self) -> None:
         """Close after the requests in flight."""
         ...

@@ -191,6 +191,9 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         return self._tls if name == "ssl_object" else self._below.get_extra_info(name, default)
 
     # --- the server -------------------------------------------------------------------------------------------------
+    def has_request(self) -> bool:
+        return False
+
     def retire(self) -> None:
         """Close at once, since there is no request yet."""
         self._below.close()

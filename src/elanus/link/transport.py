@@ -35,6 +35,7 @@ import msgspec
 from elanus.base.call_ticket import Ticket, current_ticket
 from elanus.base.errors import InUseError, OverloadedError, ReplyLostError, UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX, MIB
+from elanus.base.platform.ports import check_unanswered
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.link.dispatch import ERROR_MARK, CallDispatcher, Observe, Report
@@ -188,6 +189,7 @@ class _Server:
                 )
                 return f"{listen}#{self._hello.token}"
             host, _, port = listen.rpartition(":")
+            check_unanswered(host, int(port))
             server = await loop.create_server(self._on_connect, host.strip("[]") or None, int(port), ssl=context)
         except OSError as error:
             raise InUseError(f"cannot listen on {listen}: it is in use, or not an address of this host") from error

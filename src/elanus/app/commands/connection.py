@@ -18,6 +18,7 @@ from elanus.app.embedded_link import is_closed_to_writers, store_directory
 from elanus.app.server.data_directory import META_NAME, check_directory, is_of_milvus_lite
 from elanus.app.server_location import RETRY_DEADLINE_S, PlaceError, parse_endpoint
 from elanus.base.errors import ElanusError, UnavailableError
+from elanus.base.platform.authorities import find_fallback_authorities
 from elanus.client.endpoint import TlsSettings
 from elanus.client.route_client import RouteClient
 
@@ -145,7 +146,7 @@ def _tls_settings(options: dict[str, str], option_prefix: str) -> TlsSettings:
     for variable in ("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", "SSL_CERT_FILE"):
         authority = authority or os.environ.get(variable, "")
     if options["certificate"] and not authority:  # pymilvus presents a certificate only if it is given a CA.
-        authority = ssl.get_default_verify_paths().cafile
+        authority = ssl.get_default_verify_paths().cafile or find_fallback_authorities() or ""
         if not authority:
             raise PlaceError(f"{option_prefix}-certificate needs {option_prefix}-authority")
     settings = TlsSettings(**options | {"authority": authority})

@@ -26,6 +26,7 @@ from elanus.app.embedded_link import HelperLink, link_to, store_directory
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import REQUEST_BYTES_MAX
 from elanus.base.platform import SYSTEM
+from elanus.base.platform.ports import check_unanswered
 from elanus.client.endpoint import Endpoint, exchange
 from elanus.http.application import HttpRequest, HttpResponse, Site
 from elanus.http.limits import HttpLimits
@@ -52,6 +53,7 @@ async def _serve(gateway: ConsoleGateway, args: argparse.Namespace) -> None:
     limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX)
     server = Server(Site(respond=gateway.respond), report=traceback.print_exception, limits=limits)
     try:
+        check_unanswered(_HOST, args.port)
         port = await server.listen(_HOST, args.port)
     except OSError as error:
         raise address_in_use(f"{_HOST}:{args.port}") from error

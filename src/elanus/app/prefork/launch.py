@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import errno
 import socket
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -20,6 +19,7 @@ from typing import Final, NoReturn
 
 import msgspec
 
+from elanus.app.commands.terminal import write_error
 from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.embedded_endpoint import runtime_directory
@@ -32,6 +32,7 @@ from elanus.app.server.serve import ServerAddresses, ServerHooks, Start, forever
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM
+from elanus.base.platform.ports import check_unanswered
 from elanus.base.runtime.core_reservation import LONG_WORK
 from elanus.base.runtime.core_shares import CORE_SHARES
 from elanus.base.runtime.system import available_cores
@@ -44,6 +45,7 @@ def shared_port(server: ServerSettings) -> Iterator[int]:
     host, port = server.host.strip("[]"), server.port
     with ExitStack() as stack:
         try:
+            check_unanswered(host, port)
             found = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
             for family, address in dict.fromkeys((one[0], one[4]) for one in found):
                 try:
@@ -95,9 +97,7 @@ def serve_with_processes(settings: Settings, ready: Callable[[ServerAddresses], 
     except (OSError, StorageError) as error:
         if settings.server.processes:
             raise StorageError(f"several processes need a directory for sockets: {error}") from error
-        sys.stderr.write(
-            f"{ERROR_PREFIX}warning: one process serves, because there is no directory for sockets: {error}\n"
-        )
+        write_error(f"{ERROR_PREFIX}warning: one process serves, because there is no directory for sockets: {error}\n")
         return
     LONG_WORK.include_forks()  # The primary's builds also yield to the workers' searches.
     CORE_SHARES.include_forks(count, available_cores())

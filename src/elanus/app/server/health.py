@@ -21,6 +21,7 @@ import msgspec
 
 from elanus.base.errors import InUseError
 from elanus.base.limits import KIB
+from elanus.base.platform.ports import check_unanswered
 from elanus.http.application import HttpRequest, HttpResponse, Site
 from elanus.http.limits import HttpLimits
 from elanus.http.server import Server
@@ -65,6 +66,7 @@ def bind(host: str, port: int, setting: str) -> socket.socket:
     """Return a socket that listens on `host`:`port`. Raises InUseError, which names `setting`, if the port is taken."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
+        check_unanswered(host, port)
         sock = socket.create_server((host, port), family=family, backlog=LISTEN_BACKLOG, dualstack_ipv6=host == "::")
     except OSError as error:
         reason = (error.strerror or "").partition(" (while")[0]

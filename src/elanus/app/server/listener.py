@@ -12,10 +12,12 @@ from elanus.app.server.access import create_gate
 from elanus.app.server.audit import open_audit_log
 from elanus.app.server.process import Host
 from elanus.base.platform import SYSTEM
+from elanus.base.platform.ports import check_unanswered
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.wire.dispatch import Gate
+from elanus.wire.serving.addresses import address_in_use
 from elanus.wire.serving.certificates import CertificateError, CertificateFiles, Certificates
 from elanus.wire.serving.http_server import HttpServer
 from elanus.wire.telemetry.audit import AuditLog
@@ -66,7 +68,13 @@ async def open_listener(
     if chosen.unix_path:
         await server.start((f"unix:{chosen.unix_path}",))
         return Listener(server, f"unix:{chosen.unix_path}")
-    (port,) = await server.start((f"{chosen.host}:{chosen.port}",), shares_port=shares_port)
+    address = f"{chosen.host}:{chosen.port}"
+    if not shares_port:  # Otherwise the parent process has checked, and this server's other processes answer.
+        try:
+            check_unanswered(chosen.host, chosen.port)
+        except OSError as error:
+            raise address_in_use(address) from error
+    (port,) = await server.start((address,), shares_port=shares_port)
     return Listener(server, f"{chosen.host}:{port}")
 
 

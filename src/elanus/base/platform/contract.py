@@ -14,6 +14,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from elanus.base.platform.interpreter import python_command
+
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
     from signal import Signals
@@ -163,6 +165,10 @@ class System(ABC):
     @abstractmethod
     def start_daemon(self, code: str, arguments: Sequence[str], stderr: int, environment: Mapping[str, str]) -> None:
         """Run Python code in a process that outlives this one and its terminal, and that needs no reaping."""
+
+    def start_python(self, code: str, *arguments: str, **options: Any) -> subprocess.Popen[Any]:
+        """Run Python code in a child with `own_process_group`. `options` are the stream arguments of `Popen`."""
+        return subprocess.Popen(python_command(code, *arguments), **self.own_process_group, **options)
 
     @abstractmethod
     def request_stop(self, process: subprocess.Popen[Any]) -> None:

@@ -1,4 +1,4 @@
-"""macOS: syncs that reach the medium, file names in any case, and memory figures from libproc.
+"""macOS: syncs that reach the medium, file names in any case, children without a fork, and memory figures from libproc.
 
 Constants are spelled out, so that tests on other systems can load this module.
 """
@@ -8,10 +8,13 @@ from __future__ import annotations
 import ctypes
 import fcntl
 import os
+import subprocess
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from elanus.base.platform.contract import UNSUPPORTED
+from elanus.base.platform.interpreter import find_interpreter, python_command
 from elanus.base.platform.posix import Posix, libc
 
 F_RDAHEAD: Final = 45
@@ -20,6 +23,18 @@ F_FULLFSYNC: Final = 51
 _MAXPATHLEN: Final = 1024
 _RUSAGE_INFO_V0: Final = 0
 _QOS_CLASS_UTILITY: Final = 0x11
+_DETACH: Final = """import os
+os.setsid()
+for _descriptor in map(int, os.listdir("/dev/fd")):
+    try:
+        if _descriptor > 2 and os.get_inheritable(_descriptor):
+            os.close(_descriptor)
+    except OSError:  # It was the listing's own.
+        pass
+"""
+"""Does in the child what `start_new_session` and `close_fds` would. With either, CPython on macOS forks instead of
+calling `posix_spawn`. A fork runs every library's fork handlers, and gRPC's print warnings in the child."""
+_SPAWN_DETACHED: Final = f"{_DETACH}import sys; os.chdir('/'); os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ)"
 
 
 class _ResourceUsage(ctypes.Structure):
@@ -72,6 +87,17 @@ class MacOS(Posix):
     def disable_read_ahead(self, descriptor: int) -> None:
         with suppress(OSError):
             fcntl.fcntl(descriptor, F_RDAHEAD, 0)
+
+    def start_python(self, code: str, *arguments: str, **options: Any) -> subprocess.Popen[Any]:
+        return subprocess.Popen(python_command(_DETACH + code, *arguments), close_fds=False, **options)
+
+    def start_daemon(self, code: str, arguments: Sequence[str], stderr: int, environment: Mapping[str, str]) -> None:
+        quiet = subprocess.DEVNULL
+        command = [*self.daemon_command(code), *arguments]
+        subprocess.call(command, stdin=quiet, stdout=quiet, stderr=stderr, env=environment, close_fds=False)
+
+    def daemon_command(self, code: str) -> list[str]:
+        return [find_interpreter(), "-I", "-S", "-c", _SPAWN_DETACHED, *python_command(code)]
 
     def map_code(self, code: bytes) -> int:
         """Also invalidate the instruction cache, which on Apple silicon does not see writes to memory."""

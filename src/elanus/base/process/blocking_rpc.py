@@ -11,7 +11,6 @@ from subprocess import PIPE, Popen
 
 from elanus.base.errors import OverloadedError
 from elanus.base.platform import SYSTEM
-from elanus.base.platform.interpreter import python_command
 from elanus.base.process.memory_usage import COUNTED_CHILDREN
 from elanus.base.process.subprocess_rpc import FRAME_HEADER, START_S_MAX, CompanionError, unwrap_response
 
@@ -48,7 +47,7 @@ class BlockingRpcSubprocess:
 
     def _launch(self, started: Future[Popen[bytes]]) -> None:
         try:
-            process = Popen(python_command(self._code), stdin=PIPE, stdout=PIPE, **SYSTEM.own_process_group)
+            process = SYSTEM.start_python(self._code, stdin=PIPE, stdout=PIPE)
             COUNTED_CHILDREN.add(process.pid)
             self._exchange(process, b"")
         except Exception as error:  # The waiting callers raise it.

@@ -120,7 +120,7 @@ def locks_unsupported_error(location: str, error: OSError) -> StorageError:
     """Return the error for a file system that does not support locks."""
     return StorageError(
         f"the file system of {location} cannot lock files ({error.strerror}), so two processes could write there at"
-        " once: keep the data on a local disk, or mount the share with locks"
+        " once: keep the data on a local disk, or mount the share with locks (NFS) or with nobrl (SMB)"
     )
 
 

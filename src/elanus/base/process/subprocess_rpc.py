@@ -18,7 +18,7 @@ import sys
 import threading
 from asyncio.subprocess import PIPE, Process
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Final
@@ -34,6 +34,8 @@ START_S_MAX: Final = 600.0
 """Timeout for the first response, before which the subprocess may have to load or download a lot."""
 RESPONSE_S_MAX: Final = 120.0
 """Timeout of a request, from when it is the oldest in flight."""
+_TIMEOUT_STEPS: Final = 100
+"""Neither timeout counts the time for which the machine sleeps, except for one of this many steps."""
 OVERLAP_BYTES_MAX: Final = 256 * KIB
 """The size of the requests in flight beside the oldest. Larger ones would multiply the subprocess's memory."""
 FRAME_HEADER: Final = struct.Struct(">IQ")
@@ -152,7 +154,8 @@ class RpcSubprocess:
             while True:
                 self._send_waiting()
                 if self._in_flight:
-                    await self._runtime.tasks.timeout(within_s, self._receive_through_oldest(process.stdout))
+                    async with _timeout_while_awake(within_s):
+                        await self._receive_through_oldest(process.stdout)
                     within_s = self._response_s_max
                 await self._wait_for_request()
                 if self._is_stateless and not self._in_flight and process.stdout.at_eof():
@@ -216,6 +219,27 @@ class RpcSubprocess:
 
     def _fail(self, request: _Request, reason: str) -> None:
         settle(request.response, CompanionError(f"{self._name}: {reason}"))
+
+
+@contextlib.asynccontextmanager
+async def _timeout_while_awake(seconds: float) -> AsyncIterator[None]:
+    """Like `asyncio.timeout`, in steps: on macOS the loop's clock runs during a sleep, which then costs one step."""
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+
+    def step(steps_left: int) -> None:
+        nonlocal timer
+        if steps_left:
+            timer = loop.call_later(seconds / _TIMEOUT_STEPS, step, steps_left - 1)
+        else:
+            timeout.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_later(seconds / _TIMEOUT_STEPS, step, _TIMEOUT_STEPS - 1)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 def unwrap_response(name: str, response: bytes) -> bytes:

@@ -83,6 +83,10 @@ class SystemAppendFile:
         self._path = path
         self._failed = False
 
+    def fileno(self) -> int:
+        """Return the descriptor, which is valid until `close`."""
+        return self._descriptor
+
     def append(self, data: bytes | memoryview) -> None:
         self._guard(self._write, memoryview(data).cast("B"))
 

@@ -22,6 +22,7 @@ from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Requ
 import msgspec
 
 from elanus.base.errors import ElanusError, StorageError
+from elanus.base.platform.authorities import find_fallback_authorities
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.thread_pools import ThreadPool
@@ -225,7 +226,7 @@ def _refuse(name: str, reason: str) -> None:
 
 def _trust(location: PulsarLocation) -> ssl.SSLContext:
     try:
-        context = ssl.create_default_context(cafile=location.authority or None)
+        context = ssl.create_default_context(cafile=location.authority or find_fallback_authorities())
         context.check_hostname = location.check_host
         if location.certificate:
             context.load_cert_chain(location.certificate, location.private_key or None)

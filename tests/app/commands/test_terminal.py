@@ -15,7 +15,7 @@ from pymilvus import MilvusClient
 from elanus.app import cli
 from elanus.app.commands import terminal
 from tests.exchange.test_commands import fails, run
-from tests.support.servers import LocalServer
+from tests.support.servers import LocalServer, StartRefusedError
 
 CONTROLS = [chr(code) for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) != "\n"]
 RAW = re.compile("|".join(map(re.escape, CONTROLS)))
@@ -34,6 +34,14 @@ def test_no_command_writes_to_a_standard_stream_itself() -> None:
     files = {Path(cli.__file__), *Path(terminal.__file__).parent.glob("*.py")} - {Path(terminal.__file__)}
     direct = re.compile(r"sys\.std(out|err)\.(write|buffer)|(?<![\w.])print\(")
     assert [file.name for file in files if direct.search(file.read_text(encoding="utf-8"))] == []
+
+
+@pytest.mark.slow
+def test_an_error_at_a_servers_start_is_escaped(tmp_path: Path, serve: Any) -> None:
+    (taken := tmp_path / "a\x1b[31mb").touch()
+    with pytest.raises(StartRefusedError) as refused:
+        serve(directory=taken)
+    assert "a\\u001b[31mb is a file" in refused.value.args[1] and not RAW.search(refused.value.args[1])
 
 
 @pytest.mark.slow

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, NoReturn, Protocol, TextIO, runtime_checkable
 
+from elanus.app.commands.terminal import escape_lines, write_error
 from elanus.app.config.settings import ServerSettings, Settings
 from elanus.app.exit_codes import (
     ERROR_PREFIX,
@@ -138,7 +139,7 @@ async def until_end_of_input() -> None:
 def warn_of_open_port(host: str, *, is_guarded: bool = False) -> None:
     """Warn if other machines can reach the port without authenticating."""
     if not is_guarded and not is_loopback(host):
-        sys.stderr.write(
+        write_error(
             f"elanus: warning: {host} can be reached from other machines, and nothing controls access: "
             "anyone who can reach the port can read and delete everything\n"
         )
@@ -170,8 +171,8 @@ def run_and_exit(start: Start, settings: Settings, hooks: ServerHooks, stderr: T
 
 
 def exit_with_error(reason: str, code: int, stderr: TextIO | None = None) -> NoReturn:
-    """Write the reason to `stderr` (default: standard error) and exit."""
-    (stderr or sys.stderr).write(f"{ERROR_PREFIX}{hide_logins(reason)}\n")
+    """Write the reason to `stderr` (default: standard error), with control characters written out, and exit."""
+    (stderr or sys.stderr).write(escape_lines(f"{ERROR_PREFIX}{hide_logins(reason)}\n"))
     leave(code)
 
 

@@ -56,6 +56,9 @@ def connect(path: str | os.PathLike[str], *, read_only: bool = False, **options:
     `options` are passed to MilvusClient (`token`, `db_name`, …). Any number of processes may connect to one
     directory, and all see the same data. Close or drop the client to let the helper process exit, or call `stop`.
 
+    A running helper that lacks this process's keys or addresses of models is restarted if it is otherwise unused, and
+    else a RuntimeWarning says how to restart it.
+
     With `read_only`, the client refuses writes, and the directory may be one that cannot be written to.
 
     Raises InUseError if a server other than a helper holds the directory, or if read-only clients keep a writer out,

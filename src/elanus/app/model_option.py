@@ -39,7 +39,7 @@ def advising_on_address(local_store: Path | None) -> Iterator[None]:
         if local_store is not None:
             advice = (
                 f"set ELANUS_MODELS_ADDRESSES={match[1]} in the environment of this command and of each later one that "
-                f"searches or writes. If the store's helper still runs, end it: "
+                f"searches or writes. If another program has the store open, close it and end the helper: "
                 f"elanus stop {shlex.quote(str(local_store))}"
             )
         refuse(error.code, f"{describe_error(error)}. If you trust it with your texts and keys, {advice}")  # type: ignore[attr-defined]

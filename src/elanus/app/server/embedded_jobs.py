@@ -43,6 +43,12 @@ async def finish_jobs(roles: AllRoles) -> None:
         background.is_exiting = False
 
 
+async def has_running_jobs(roles: AllRoles) -> bool:
+    """Return whether an exit would interrupt a job. One that only waits, perhaps for a model's key, loses nothing."""
+    report = await roles.known_coordinator.status_report(NO_COLLECTIONS)
+    return any(job.running > 0 and job.kind != "load" for job in report.jobs)
+
+
 async def _await_jobs(roles: AllRoles) -> None:
     watch = ProgressWatch()
     while True:

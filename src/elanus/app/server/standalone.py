@@ -168,6 +168,10 @@ class Standalone(SingleServer):
             raise
         return server
 
+    def has_calls(self) -> bool:
+        """Return whether a client's call is in flight in this process."""
+        return self._wire.has_calls()
+
     # --- startup ----------------------------------------------------------------------------------------------------
     async def _open(self, directory: str) -> None:
         if self._mode != "embedded":  # Its helper has no listener to configure, and must open quickly.

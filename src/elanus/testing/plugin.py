@@ -1,7 +1,12 @@
-"""A pytest plugin whose `elanus_server` fixture gives each test its own empty server.
+"""A pytest plugin that gives each test an empty database (`elanus_client`) or an empty server (`elanus_server`).
 
-    def test_it(elanus_server):
-        client = MilvusClient(elanus_server.uri)
+    def test_one(elanus_client):
+        elanus_client.create_collection("notes", dimension=2)
+
+    def test_another(elanus_server):
+        client = elanus.connect(elanus_server.uri)
+
+The databases are in one embedded store per session, which under pytest-xdist means one per worker.
 
 All servers run in one helper process per session, which starts on first use. After that, a fresh server is ready in
 well under 0.3 s. Injected faults are real, so they work with any SDK:
@@ -13,24 +18,35 @@ well under 0.3 s. Injected faults are real, so they work with any SDK:
 
 from __future__ import annotations
 
+import itertools
 import json
 import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from typing import Any
+from contextlib import closing
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from elanus.base.platform.interpreter import module_command
+import elanus
+from elanus.base.platform import SYSTEM
+
+if TYPE_CHECKING:
+    from elanus.client.sync_client import ElanusClient
+
+_RUN_SERVERS = "import asyncio; from elanus.testing.servers import main; asyncio.run(main())"
+_database_numbers = itertools.count(1)
 
 
 class ServerProcess:
     """The helper process, started by the first test in the session that needs a server."""
 
     def __init__(self) -> None:
-        self._process = subprocess.Popen(
-            module_command("elanus.testing.servers"), stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8"
+        self._process = SYSTEM.start_python(
+            _RUN_SERVERS, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8"
         )
 
     def ask(self, do: str, **more: Any) -> str:
@@ -83,6 +99,39 @@ class ElanusServer:
     def close(self) -> None:
         """Stop the server."""
         self._process.ask("stop", address=self.address)
+
+
+@pytest.fixture(scope="session")
+def elanus_store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """Provide the directory of the session's embedded store. It is removed afterwards."""
+    directory = tmp_path_factory.mktemp("elanus")
+    yield directory
+    elanus.stop(directory)
+    shutil.rmtree(directory)
+
+
+@pytest.fixture(scope="session")
+def _elanus_owner(elanus_store: Path) -> Iterator[ElanusClient]:
+    """Provide a client that no test can close, and that keeps the store's helper running between tests."""
+    with closing(elanus.connect(elanus_store)) as client:
+        yield client
+
+
+@pytest.fixture
+def elanus_database(_elanus_owner: ElanusClient) -> Iterator[str]:
+    """Provide the name of a new database in `elanus_store`. It is dropped after the test, with all that it holds."""
+    name = f"test_{next(_database_numbers)}"
+    _elanus_owner.create_database(name)
+    yield name
+    # pytest loads this plugin in every run, also in those that should not wait for the import of pymilvus.
+    import_module("elanus.testing.databases").drop_whole_database(_elanus_owner, name)
+
+
+@pytest.fixture
+def elanus_client(elanus_store: Path, elanus_database: str) -> Iterator[ElanusClient]:
+    """Provide a client on an empty database for one test."""
+    with closing(elanus.connect(elanus_store, db_name=elanus_database)) as client:
+        yield client
 
 
 @pytest.fixture(scope="session")

@@ -24,13 +24,20 @@ from elanus.base.process.malloc_tuning import machine_memory_bytes
 from elanus.base.runtime.system import available_cores
 from elanus.index.scan.faiss_kernels import initialize_thread
 from tests.support.kernels import compile_graph_kernels
+from tests.support.platforms import IS_LINUX
 from tests.support.servers import LocalServer, start_helper
+
+pytest.register_assert_rewrite("elanus.testing.conformance")
 
 # Test machines are shared, so examples have no deadline. Properties run the same examples each time; `make properties`
 # searches for new ones, and a failure prints how to reproduce it.
 hypothesis.settings.register_profile("house", deadline=None, print_blob=True, derandomize=True)
 hypothesis.settings.register_profile("hunt", deadline=None, print_blob=True, max_examples=1000)
 hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "house"))
+
+if not IS_LINUX:
+    # Without vfork, `subprocess` runs gRPC's fork handlers, which start threads in the child, and may end it.
+    os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 # As in every Elanus process: otherwise faiss and its BLAS library would split a search across threads.
 initialize_thread()

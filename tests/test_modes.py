@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -11,12 +10,13 @@ import pytest
 
 import elanus
 from tests.support import services
+from tests.support.platforms import needs_linux
 from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
 
 Serve = Callable[..., LocalServer]
-ONLY_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="only Linux spreads a port over processes")
+ONLY_LINUX = needs_linux("only Linux spreads a port over processes")
 
 
 def write(location: str | Path) -> None:

@@ -1,4 +1,4 @@
-"""API keys on a real server with two processes: rights, rotation, revocation and expiry."""
+"""API keys on a real server, with two processes on Linux: rights, rotation, revocation and expiry."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from elanus.access.api_keys import KEYS_PER_USER_MAX, AddKey
 from elanus.access.policy import FIRST_POLICY, ApiKey
 from elanus.model.errors import BadParameterError
 from tests.access.served import ADA, ROOT, UNAUTHENTICATED, call, post, serve_books
+from tests.support.platforms import IS_LINUX
 from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
@@ -24,7 +25,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
-    with serve_books(tmp_path_factory.mktemp("keys"), "--processes", "2") as running:
+    with serve_books(tmp_path_factory.mktemp("keys"), "--processes", "2" if IS_LINUX else "1") as running:
         yield running
 
 

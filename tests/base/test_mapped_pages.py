@@ -14,10 +14,11 @@ from elanus.base.platform import SYSTEM
 from elanus.base.runtime.system import local_files
 from elanus.index.vectors import Vectors
 from elanus.objects.block_checksums import BLOCK_BYTES, BlockVerifier
+from tests.support.platforms import needs_linux
 
 ROWS, ROW_BYTES = 3000, 1000
 NOBODY = 65534
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux is asked about its page cache")
+on_linux = needs_linux("only Linux is asked about its page cache")
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM, cgroups
 from elanus.base.process import malloc_tuning
 from elanus.base.runtime.system import local_files
+from tests.support.platforms import needs_linux
 
 
 @pytest.mark.parametrize(("hard", "soft"), [("max", 300 * MIB), (300 * MIB, "max"), (400 * MIB, 300 * MIB)])
@@ -26,7 +26,7 @@ def test_lower_of_the_hard_and_the_soft_limit_counts(
     assert malloc_tuning.machine_memory_bytes() == 300 * MIB
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these files")
+@needs_linux("only Linux has these files")
 def test_mapped_files_do_not_count_where_statm_omits_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """gVisor reports no file-backed pages there."""
     from elanus.base.platform import linux

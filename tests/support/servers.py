@@ -15,10 +15,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
+import pytest
 
 from elanus.app import embedded_link
 from tests.support import forked
 from tests.support.launcher import ELANUS, LocalCluster, kill, launch, serve_words, stop
+from tests.support.platforms import IS_LINUX, SHARED_PORT_REASON
 from tests.support.services import free_port
 from tests.support.waiting import wait_until
 
@@ -61,6 +63,8 @@ class LocalServer:
         if "--processes" not in flags:
             flags = (*flags, "--processes", "2" if self._uses_read_worker else "1")
         self._process_count = int(flags[flags.index("--processes") + 1])
+        if self._process_count > 1 and not IS_LINUX:
+            pytest.skip(SHARED_PORT_REASON)
         words = serve_words(directory, *flags)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
         self.process: subprocess.Popen[str] | forked.Forked

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.platforms import IS_LINUX
+
 PACKAGES = {"vfat": "dosfstools", "exfat": "exfat-fuse exfatprogs", "ext4": "e2fsprogs"}
 KINDS = tuple(PACKAGES)
 VOLUME_BYTES = 256 << 20
@@ -19,6 +21,8 @@ VOLUME_BYTES = 256 << 20
 @contextmanager
 def mounted(kind: str, folder: Path) -> Iterator[Path]:
     """Mount a fresh volume of this type for the block. Skips the test if that is not possible."""
+    if not IS_LINUX:
+        pytest.skip("mounts an image as Linux does")
     make = shutil.which(f"mkfs.{kind}")
     known = [kind] if kind in Path("/proc/filesystems").read_text().split() else []
     known += [f"{kind}-fuse"] if shutil.which(f"mount.{kind}-fuse") else []

@@ -17,11 +17,15 @@ from elanus.app.distributed.run import proxy_count
 from elanus.app.prefork import launch
 from elanus.app.prefork.launch import process_count, shared_port
 from elanus.base.errors import InUseError
+from tests.support.platforms import needs_shared_ports
 from tests.support.servers import LocalServer, StartRefusedError
 from tests.support.waiting import wait_until
 
 OWN_CONNECTION: dict[str, Any] = {"dedicated": True, "grpc_options": {"grpc.use_local_subchannel_pool": 1}}
 """Otherwise clients in one Python process share a connection and reach only one server process."""
+
+
+pytestmark = needs_shared_ports
 
 
 @pytest.mark.parametrize(

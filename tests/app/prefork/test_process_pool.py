@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.platforms import needs_shared_ports
+
 SCRIPT = """
 import os, signal, sys, time
 from pathlib import Path
@@ -35,7 +37,7 @@ keeper.run(SupervisedProcess("1", first))
 
 
 @pytest.mark.extended
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux spreads the connections of one port over processes")
+@needs_shared_ports
 def test_cleanly_exited_process_is_replaced_while_other_is_down(tmp_path: Path) -> None:
     command = [sys.executable, "-c", SCRIPT, str(tmp_path / "ended")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 
 import pytest
 
@@ -14,6 +13,7 @@ from elanus.base.process import memory_usage
 from elanus.base.process.memory_budget import QUEUE_TIMEOUT_S, Consumer, MemoryBudget, MemoryFullError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.testing.fakes.virtual_time import run
+from tests.support.platforms import needs_linux
 
 
 def test_caches_are_evicted_before_growing_rows_are_flushed() -> None:
@@ -84,7 +84,7 @@ def test_unusable_limit_is_refused(text: str) -> None:
         settings.load(flags={"memory.limit": text})
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="memory is measured in /proc")
+@needs_linux("memory is measured in /proc")
 def test_processes_of_a_pool_are_measured_together(monkeypatch: pytest.MonkeyPatch) -> None:
     table = memory_usage.ProcessTable()
     table.publish([os.getpid(), 0, 11, 12])

@@ -7,7 +7,6 @@ import ctypes
 import errno
 import os
 import struct
-import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,9 +17,10 @@ import pytest
 
 from elanus.base.runtime import core_reservation as cores
 from elanus.base.runtime.core_reservation import LongWork, available_cores
+from tests.support.platforms import needs_linux
 from tests.support.waiting import wait_until
 
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="threads choose their cores on Linux only")
+on_linux = needs_linux("threads choose their cores on Linux only")
 
 
 @pytest.mark.parametrize(

@@ -32,6 +32,7 @@ from elanus.base.runtime.thread_pools import (
     run_in_threads,
     run_long_step,
 )
+from tests.support.platforms import needs_linux
 
 
 def with_runtime(work) -> list[tuple[str, BaseException]]:  # type: ignore[no-untyped-def]
@@ -94,7 +95,7 @@ def test_calls_run_on_bounded_threads_and_propagate_errors() -> None:
     assert with_runtime(work) == []
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="threads have a priority of their own on Linux only")
+@needs_linux("threads have a priority of their own on Linux only")
 @pytest.mark.parametrize(("is_embedded", "is_searched"), [(False, False), (False, True), (True, True), (True, False)])
 def test_only_work_that_no_search_waits_for_has_low_priority(
     is_embedded: bool, is_searched: bool, monkeypatch: pytest.MonkeyPatch
@@ -126,7 +127,7 @@ def test_only_work_that_no_search_waits_for_has_low_priority(
     assert with_runtime(work) == []
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="threads have a priority of their own on Linux only")
+@needs_linux("threads have a priority of their own on Linux only")
 def test_the_released_call_at_the_lowest_priority_leaves_its_caller_its_own() -> None:
     seen: list[int] = []
     before = read_niceness()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import threading
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from elanus.base.runtime.system import local_files
 from elanus.model.columns import Column
 from elanus.nodes.data import freeing
 from elanus.nodes.data.freeing import free_gradually
+from tests.support.platforms import needs_linux
 
 
 @pytest.fixture(autouse=True)
@@ -51,7 +51,7 @@ def test_arrow_memory_is_returned() -> None:
     assert pa.total_allocated_bytes() <= before_bytes
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+@needs_linux("it reads /proc")
 def test_a_large_file_is_unmapped_by_another_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, threads = tmp_path / "mapped", list[threading.Thread]()
     path.write_bytes(b"x" * 5000)

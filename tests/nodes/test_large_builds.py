@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -35,6 +34,7 @@ from elanus.segment.formats.files import SegmentData, encode_vectors
 from elanus.segment.formats.storage import SegmentDestination, write_segment
 from elanus.testing.fakes.virtual_time import run
 from tests.objects.test_remote_conformance import play
+from tests.support.platforms import needs_linux
 
 TYPES = {"float32": DataType.FLOAT_VECTOR, "float16": DataType.FLOAT16_VECTOR, "int8": DataType.INT8_VECTOR}
 
@@ -94,7 +94,7 @@ def test_a_join_does_not_build_a_graph_that_walks_the_vectors() -> None:
 
 @pytest.mark.soak
 @pytest.mark.apart
-@pytest.mark.skipif(sys.platform != "linux", reason="measures anonymous memory")
+@needs_linux("measures anonymous memory")
 @pytest.mark.parametrize(
     ("shape", "kind", "is_crowded"),
     [

@@ -24,6 +24,7 @@ from elanus.base.runtime.system_files import SystemFiles
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.files import CASES, Case
 from elanus.testing.fakes.disk import ForgettingDisk, Point, PowerCut
+from tests.support.platforms import needs_linux
 from tests.support.volumes import KINDS, mounted
 
 cases = pytest.mark.parametrize("case", CASES, ids=case_name)
@@ -123,6 +124,7 @@ def test_real_disk_with_missing_feature(
     case(SystemFiles(), str(tmp_path))
 
 
+@needs_linux("only Linux can sync a whole volume")
 def test_volume_is_synced_if_directory_sync_is_unsupported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[bool] = []
     without_folder_sync(monkeypatch, errno.EINVAL)
@@ -134,6 +136,7 @@ def test_volume_is_synced_if_directory_sync_is_unsupported(tmp_path: Path, monke
         SystemFiles().sync_directory(str(tmp_path))
 
 
+@needs_linux("it fails `fsync`, which macOS does not call")
 @pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
 def test_failed_directory_sync_is_not_mistaken_for_unsupported(
     number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

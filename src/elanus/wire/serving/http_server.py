@@ -173,6 +173,10 @@ class HttpServer:
         except OSError as error:
             raise address_in_use(address) from error
 
+    def has_calls(self) -> bool:
+        """Return whether a client's call is in flight."""
+        return self._server is not None and self._server.has_requests()
+
     def set_shedding(self, is_shedding: bool) -> None:
         """Set whether clients should go elsewhere. If so, close the present connections gracefully."""
         self._health.is_shedding = is_shedding

@@ -43,6 +43,6 @@ def test_replaced_rows_are_left_out(layout: str) -> None:
                 found = await client.rows(text, ("id", "value"), limit=limit, order_by_fields="value:desc")
                 assert [(one["id"], one["value"]) for one in found] == expected
 
-    error = sealed_reader._NoSpaceError if layout == "segments in turn" else None
+    error = sealed_reader._NoSpaceError(is_modest=False) if layout == "segments in turn" else None
     with patch.object(SealedReader, "_read_together", autospec=True, side_effect=error or SealedReader._read_together):
         play(scenario, LAYOUTS[layout])

@@ -18,7 +18,7 @@ from elanus.base.runtime.offload import LoopBudget
 from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import POLICY_TTL_S
-from elanus.nodes.proxy.reads import query_plan, search_plan, shards
+from elanus.nodes.proxy.reads import plan_cache, shards
 from elanus.nodes.proxy.row_security import RowSecurity
 from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.nodes.streaming import shard_plan
@@ -96,21 +96,21 @@ async def other_template_values(world: World) -> None:
         assert await nearest(client, filter="value == {n}", templates={"n": value}) == [value]
 
 
-@guards(search_plan, "search_plan", "shape_of(request)", "0")
+@guards(plan_cache, "find_plan", "    plan: P", "    shape = b''\n    plan: P")
 async def other_limit(world: World) -> None:
     client = await create_sealed(world, range(4))
     assert await nearest(client, 1) == [0]
     assert await nearest(client, 2) == [0, 1]
 
 
-@guards(query_plan, "query_plan", "shape_of(request)", "0")
+@guards(plan_cache, "find_plan", "    plan: P", "    shape = b''\n    plan: P")
 async def stale_plan_with_the_same_result(world: World) -> None:
     """Only the comparison with a fresh plan can notice this one."""
     client = await create_sealed(world, range(4))
     assert await get(client, 1, limit=2) == await get(client, 1, limit=3) == [1]
 
 
-@guards(shard_plan, "find_plan", "shape_of(read)", "0")
+@guards(shard_plan, "find_plan", "shape_of(read)", "b''")
 async def other_partitions(world: World) -> None:
     client = await create_sealed(world, range(4))
     await client.create_partition("p")

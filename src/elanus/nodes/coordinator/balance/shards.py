@@ -40,7 +40,7 @@ class ShardState:
     served_version: int = -1
     settled_for: PlanInputs | None = None
     """The inputs of the last round, if it left no work."""
-    revision: int = 0
+    revision: int = field(default=0, init=False)
     """Rises with each `unsettle`, so that a round does not settle a shard that has changed while it ran."""
     served_segments: tuple[SegmentEntry, ...] = ()
     """The segments of `served_version`, unless that is -1."""

@@ -1,7 +1,7 @@
 """A small request with new values makes few Python calls. Unlike its time, no load disturbs their number.
 
-The counts cover Elanus's own functions from the proxy down, over a sealed segment and growing rows.
-`bench.parts.small_reads` measures the whole server.
+The counts cover Elanus's own functions from the proxy down, over a sealed segment and growing rows, without
+the harness's checks of cached plans. `bench.parts.small_reads` measures the whole server.
 """
 
 from __future__ import annotations
@@ -41,15 +41,15 @@ def query(text: str, *fields: str, **more: Any) -> Request:
 
 
 CALLS_MAX: dict[str, tuple[int, Request]] = {
-    "top 10": (280, search("")),
-    "top 100": (365, search("", 100)),
-    "tenant": (385, search('name == "é{n}"')),
-    "range": (425, search("{n} <= value < {m}")),
-    "array": (440, search("array_contains(tags, {n})")),
-    "JSON key": (255, query('meta["doc"] == "d{n}"', "id")),
-    "null": (470, query("name is null and value > {n}", "value", limit=10)),
-    "count": (205, query('name == "é{n}"', "count(*)")),
-    "get": (325, query("id in [{n}, 610]", "*")),
+    "top 10": (200, search("")),
+    "top 100": (270, search("", 100)),
+    "tenant": (315, search('name == "é{n}"')),
+    "range": (360, search("{n} <= value < {m}")),
+    "array": (370, search("array_contains(tags, {n})")),
+    "JSON key": (220, query('meta["doc"] == "d{n}"', "id")),
+    "null": (445, query("name is null and value > {n}", "value", limit=10)),
+    "count": (175, query('name == "é{n}"', "count(*)")),
+    "get": (275, query("id in [{n}, 610]", "*")),
 }
 
 
@@ -78,6 +78,7 @@ def test_small_requests_make_few_calls(properties: dict[str, str]) -> None:
     async def scenario(world: World) -> None:
         client = Client(world, fields=(*FIELDS, TAGS, META))
         world.process.streaming._execution.checks_plans = False
+        world.process.proxy._cache._checks_plans = False
         await client.create(properties=NO_MERGES | properties)
         await client.insert(list(map(make_row, range(600))))
         await client.flush()

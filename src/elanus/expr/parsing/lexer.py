@@ -102,7 +102,8 @@ def tokenize(text: str, count_max: int = sys.maxsize) -> list[Token]:
     tokens: list[Token] = []
     position = 0
     while len(tokens) <= count_max:
-        check_cancelled()
+        if position > _CHUNK_CHARACTERS:  # A short filter is not worth a call for each token.
+            check_cancelled()
         match = _MASTER.match(text, position)
         if match is None:
             raise _unrecognised(text, position)

@@ -41,7 +41,10 @@ async def find_plan_offloaded(
 ) -> P:
     """Like `find_plan`, but plan a long request on a thread. Raises BadParameterError if it is too long."""
     shape = shape_of(request)
-    if len(shape) <= INLINE_OPTION_BYTES_MAX or shape in entry.plans:
+    plan: P | None = entry.plans.peek(shape)
+    if plan is not None and not entry.checks_plans:
+        return plan
+    if len(shape) <= INLINE_OPTION_BYTES_MAX:
         return find_plan(entry, request, make, shape)
     check_option_bytes(len(shape))
     return await compute.run(find_plan, entry, request, make, shape)

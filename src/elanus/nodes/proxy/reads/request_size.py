@@ -20,6 +20,8 @@ _FilterText = tuple[str, Mapping[str, object]]
 
 INLINE_OPTION_BYTES_MAX: Final = KIB
 """Names and parameters take up to a few microseconds for each byte to resolve."""
+_SHORT_CHARACTERS_MAX: Final = 2048
+"""Such a filter takes less than a MiB, which is never claimed."""
 _UNCLAIMED: Final = nullcontext()
 
 
@@ -42,6 +44,10 @@ async def claim_filters(
 
     They are measured only if their length alone does not show that they are harmless.
     """
+    if not isinstance(request, HybridSearchRequest):
+        is_short = len(request.filter) <= _SHORT_CHARACTERS_MAX and not request.templates
+        if is_short and (isinstance(request, QueryRequest) or request.function_score is None):
+            return _UNCLAIMED
     filters, memory = _list_filters(request), runtime.memory
     if sum(starmap(bound_parsed_bytes, filters)) <= memory.step_bytes_max:
         return _UNCLAIMED

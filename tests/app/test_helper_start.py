@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from pymilvus import MilvusException
@@ -102,6 +103,37 @@ def test_a_helper_stays_if_a_restart_would_take_something_away(folder: Path, mon
     elanus.address(folder)
     monkeypatch.setenv(VARIABLE, KEY)
     assert_warned("elanus.address")
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_read_only", "reason"),
+    [
+        ({}, {}, True, "keeps writers out"),
+        ({"ELANUS_MEMORY_LIMIT": "2G"}, {}, False, "would lose ELANUS_MEMORY_LIMIT"),
+        ({}, {"ELANUS_MODELS_KEYS_FILE": "keys.toml"}, False, "no absolute path"),
+        ({}, {"ELANUS_MODELS_ADDRESSES": "no address"}, False, "a setting is invalid"),
+    ],
+)
+def test_a_helper_is_not_replaced_by_a_worse_one(
+    folder: Path, before: dict[str, str], after: dict[str, str], is_read_only: bool, reason: str
+) -> None:
+    with patch.dict(os.environ, before):
+        elanus.connect(folder).close()
+    pid = helper_pid(folder)
+    with patch.dict(os.environ, after | {VARIABLE: KEY}), pytest.warns(ModelVariablesWarning, match=reason):
+        elanus.connect(folder, read_only=is_read_only).close()
+    assert helper_pid(folder) == pid
+
+
+def test_threads_that_connect_together_replace_the_helper(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    elanus.connect(folder).close()
+    pid = helper_pid(folder)
+    monkeypatch.setenv(VARIABLE, KEY)
+    with ThreadPoolExecutor(3) as pool:
+        clients = list(pool.map(elanus.connect, [folder] * 3))
+    assert helper_pid(folder) != pid
+    for client in clients:
+        client.close()
 
 
 def test_a_running_call_is_not_interrupted(

@@ -10,6 +10,7 @@ import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from importlib import import_module
 from typing import Final
 
 _NAMES: Final = re.compile(
@@ -19,6 +20,8 @@ _NAMES: Final = re.compile(
     re.ASCII,
 )
 """Not every `MILVUS_` variable: applications keep their own settings, such as `MILVUS_URI`, under that prefix."""
+_OTHER_SETTINGS: Final = re.compile(r"ELANUS_(?!MODELS_|EMBEDDED_|RUNTIME_DIR)\w+", re.ASCII)
+"""They cause no restart, but a restart must not lose them. Those of the section `embedded` end with their helper."""
 _KEYS_FILE: Final = "ELANUS_MODELS_KEYS_FILE"
 
 
@@ -28,7 +31,28 @@ class ModelVariablesWarning(RuntimeWarning):
 
 def digest_model_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Return a digest of each such variable that has a value, by name. That of the keys file changes with the file."""
-    names = [name for name in environment if _NAMES.fullmatch(name) and environment[name]]
+    return _digest(environment, _NAMES)
+
+
+def digest_all_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Like `digest_model_variables`, with the server's other settings."""
+    return _digest(environment, _NAMES) | _digest(environment, _OTHER_SETTINGS)
+
+
+def explain_invalid(environment: Mapping[str, str]) -> str:
+    """Return why no helper would start with these variables, or an empty string."""
+    settings = import_module("elanus.app.config.settings")  # Only a restart is worth the time of this import.
+    if environment.get(_KEYS_FILE) and not os.path.isabs(environment[_KEYS_FILE]):
+        return f"{_KEYS_FILE} is no absolute path"
+    try:
+        settings.load(environment=environment).models.allowance(environment)
+    except (settings.SettingsError, ValueError) as error:
+        return f"a setting is invalid ({error})"
+    return ""
+
+
+def _digest(environment: Mapping[str, str], pattern: re.Pattern[str]) -> dict[str, str]:
+    names = [name for name in environment if pattern.fullmatch(name) and environment[name]]
     return {name: hashlib.sha256(_describe(name, environment[name])).hexdigest() for name in names}
 
 

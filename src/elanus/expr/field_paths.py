@@ -19,7 +19,7 @@ from elanus.model.read_limits import check_count
 from elanus.model.reads import JsonPath
 from elanus.model.schema import CollectionSchema, FieldSchema
 
-_LISTED_NAME: Final = re.compile(r"""(?:\["(?:[^"\\]|\\.)*+"\]|\['(?:[^'\\]|\\.)*+'\]|[^,])++""")
+_LISTED_NAME: Final = re.compile(r"""(?>\["(?>[^"\\]|\\.)*+"\]|\['(?>[^'\\]|\\.)*+'\]|[^,])++""")
 _NAME_TOKENS_MAX: Final = 2 * NESTING_MAX + 2
 """A name or path is one token, apart from any parentheses around it."""
 

@@ -16,7 +16,7 @@ from elanus.model.errors import BadParameterError
 
 _TOKEN: Final = re.compile(
     r"""[rR](?:"[^"]*"|'[^']*')
-    | "[^"\\]*+(?:\\.[^"\\]*+)*+" | '[^'\\]*+(?:\\.[^'\\]*+)*+'
+    | "[^"\\]*+(?>\\.[^"\\]*+)*+" | '[^'\\]*+(?>\\.[^'\\]*+)*+'
     | \{\s*+(?P<template>[A-Za-z_]\w*+)\s*+\}
     | (?P<name>[A-Za-z_]\w*)
     | (?P<opening>\() | (?P<closing>\)) | (?P<quote>["'])""",

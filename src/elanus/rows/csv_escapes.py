@@ -23,10 +23,10 @@ def has_backslash_escapes(content: memoryview, separator: str) -> bool:
         return False
     ends = re.escape(separator.encode()) + rb"\r\n"
     standard = re.compile(
-        rb'(?:(?:"[^"]*+(?:""[^"]*+)*+"|[^"%b][^%b]*+|)(?:[%b]|\Z)){1,%d}' % (ends, ends, ends, _STEP_VALUES)
+        rb'(?:(?:"[^"]*+(?>""[^"]*+)*+"|[^"%b][^%b]*+|)(?:[%b]|\Z)){1,%d}' % (ends, ends, ends, _STEP_VALUES)
     )
     position = 0
     while position < len(content) and (values := standard.match(content, position)):
         position = values.end()
-    escaped = re.compile(rb'"(?:[^"\\]++|\\.)*+"(?=[%b]|\Z)' % ends, re.DOTALL).match(content, position)
+    escaped = re.compile(rb'"(?>[^"\\]++|\\.)*+"(?=[%b]|\Z)' % ends, re.DOTALL).match(content, position)
     return escaped is not None and b'\\"' in escaped[0]

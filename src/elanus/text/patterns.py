@@ -18,7 +18,7 @@ _SHOWN_MAX: Final = 200
 _REPEAT: Final = r"(?P<plus>\+)|\{(?P<count>[\d\s]*+)(?:,[\d\s]*+)?[}#]"
 _REPEATS: Final = re.compile(_REPEAT)
 _TOKENS: Final = re.compile(
-    rf"{_REPEAT}|(?P<neutral>\s|\(\?[a-zA-Z\s-]*+\)|\{{[\w\s<=+,]*+\}})|\\.|\[\^?\]?(?:\\.|[^\]\\])*+\]?|.", re.DOTALL
+    rf"{_REPEAT}|(?P<neutral>\s|\(\?[a-zA-Z\s-]*+\)|\{{[\w\s<=+,]*+\}})|\\.|\[\^?\]?(?>\\.|[^\]\\])*+\]?|.", re.DOTALL
 )
 _AMBIGUOUS: Final = re.compile(r"#|V\s*+1|\[:|[deis\d]\s*+:")
 """Comments, nested sets, POSIX classes and fuzzy constraints, whose brackets `_TOKENS` could misread."""

@@ -33,7 +33,7 @@ _CLASSES: Final = {
     b"upper": rb"A-Z",
     b"xdigit": rb"0-9A-Fa-f",
 }
-_TOKEN: Final = re.compile(rb"\\.|\[[!^]?+\]?+(?:\[:[a-z]*:\]|\\.|[^\]])*+\]|\*+|.")
+_TOKEN: Final = re.compile(rb"\\.|\[[!^]?+\]?+(?>\[:[a-z]*:\]|\\.|[^\]])*+\]|\*+|.")
 """An escaped byte, a set, stars, or another byte."""
 _SET_MEMBER: Final = re.compile(rb"\[:(?P<name>[a-z]*):\]|\\?(?P<first>.)(?:-\\?(?P<last>.))?")
 

@@ -32,7 +32,7 @@ _SENTENCE_GAP: Final = re.compile(r"((?<=[^\s\d.]{2}[.!?।]) +(?=[^\sa-z])|(?<=
 _BLOCK: Final = re.compile(r".{1,16384}(?:\s|\Z)|.{16384}", re.DOTALL)
 """What the library splits at once. Its time grows with the square of a word's length."""
 _ITEM_START: Final = re.compile(r"\s*([-*+•|]|\d+[.)])\s")
-_TABLE_RULE: Final = re.compile(r"[\s>]*+(?=.*\|)\|?(?:\s*+:?-++:?\s*+(?:\||$))++")
+_TABLE_RULE: Final = re.compile(r"[\s>]*+(?=.*\|)\|?(?>\s*+:?-++:?\s*+(?:\||$))++")
 """The line below the header of a Markdown table."""
 
 

@@ -87,7 +87,7 @@ _ENGLISH_WORD_SHARE_MIN: Final = 0.01
 _ENGLISH_WORDS_MIN: Final = 100
 """Fewer words may be English without any function word."""
 _URL: Final = re.compile(
-    r"(?<![\w.+-])(?:[\w.+-]++(?:://|@\w)|www\.|data:\w++/|(?:[\w-]++\.)++(?:[a-z]{2,}+/|(?:com|org|net)\b))[!-~]*+",
+    r"(?<![\w.+-])(?:[\w.+-]++(?:://|@\w)|www\.|data:\w++/|(?>[\w-]++\.)++(?:[a-z]{2,}+/|(?:com|org|net)\b))[!-~]*+",
     re.ASCII,
 )
 """Also without its scheme, and a mail address."""

@@ -22,7 +22,7 @@ from elanus.exchange.values.type_inference import KEY_NAME, ColumnSurvey
 from elanus.functions.joined_text import holds_strings
 from elanus.model.types import DataType
 
-_JSON_STRING: Final = re.compile(r'"((?:[^"\\]|\\.)*+)"?(\s*:)?')
+_JSON_STRING: Final = re.compile(r'"((?>[^"\\]|\\.)*+)"?(\s*:)?')
 """A string of a document that may be cut off, and the colon after a key."""
 FAULTS_SHOWN: Final = 10
 

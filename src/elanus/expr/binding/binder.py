@@ -60,7 +60,7 @@ from elanus.model.types import DataType
 
 DEPTH_MAX: Final = 180
 
-_BLANKS: Final = re.compile(r"""("(?:[^"\\]++|\\.)*+"?|'(?:[^'\\]++|\\.)*+'?)|\s+""")
+_BLANKS: Final = re.compile(r"""("(?>[^"\\]++|\\.)*+"?|'(?>[^'\\]++|\\.)*+'?)|\s+""")
 
 _MERGED_SET_MAX: Final = 4096
 """A larger IN list is not merged with the other terms of an OR, since that converts it to Python values."""

@@ -26,12 +26,12 @@ INT64_MIN: Final = -(1 << 63)
 INT64_MAX: Final = (1 << 63) - 1
 
 _ESCAPE = r"""\\(?:['"?abfnrtv\\]|[0-3][0-7]{2}|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8})"""
-_STRING = rf"""(?:"[^"\\\r\n]*+(?:{_ESCAPE}[^"\\\r\n]*+)*+"|'[^'\\\r\n]*+(?:{_ESCAPE}[^'\\\r\n]*+)*+')"""
+_STRING = rf"""(?:"[^"\\\r\n]*+(?>{_ESCAPE}[^"\\\r\n]*+)*+"|'[^'\\\r\n]*+(?>{_ESCAPE}[^'\\\r\n]*+)*+')"""
 _NAME = r"(?:\$meta(?![A-Za-z0-9_])|[A-Za-z_][A-Za-z0-9_]*+)"
 _MASTER = re.compile(
     rf"""[ \t\r\n]*+(?:
       (?P<raw>[rR](?:"[^"\r\n]*"|'[^'\r\n]*'))
-    | (?P<path>{_NAME}(?:\[(?:{_STRING}|[0-9]++)\]){{1,{JSON_DEPTH_MAX + 1}}}+)
+    | (?P<path>{_NAME}(?>\[(?:{_STRING}|[0-9]++)\]){{1,{JSON_DEPTH_MAX + 1}}}+)
     | (?P<isnull>is[ ]null(?![A-Za-z0-9_])|IS[ ]NULL(?![A-Za-z0-9_]))
     | (?P<isnotnull>is[ ]not[ ]null(?![A-Za-z0-9_])|IS[ ]NOT[ ]NULL(?![A-Za-z0-9_]))
     | (?P<name>{_NAME})

@@ -25,7 +25,7 @@ from elanus.nodes.proxy.reads.request_scores import SCORE_PREFIX
 from elanus.rows.time_and_geometry import TimeForm, to_output_field
 from elanus.search.merging.path_values import decode_sort_keys
 
-_DYNAMIC_NAME: Final = re.compile(r"""(?:\w++|\$meta)(?:\[(?:"[^"]*+"|'[^']*+'|\d++)\])*+""")
+_DYNAMIC_NAME: Final = re.compile(r"""(?:\w++|\$meta)(?>\[(?:"[^"]*+"|'[^']*+'|\d++)\])*+""")
 
 
 class Outputs(NamedTuple):

@@ -20,7 +20,7 @@ import numpy as np
 import pytest
 from pymilvus import DataType, Function, FunctionType, MilvusClient
 
-from elanus import connect
+from elanus import connect, import_table, search_text
 from tests.support import pages, services
 from tests.support.servers import LocalServer, elanus
 from tests.support.waiting import wait_until
@@ -34,6 +34,7 @@ LARGE_ROWS = 20_000
 CHUNK_ROWS = 4200
 SMALL_WRITES = 600
 GRAPH_ROWS = 1200
+LEARNED_ROWS = 2500
 REPLACED = set(range(1, 60, 10))
 
 
@@ -249,10 +250,33 @@ def fill_version_9(client: MilvusClient) -> None:
     client.insert("prompted", [{"id": 1, "text": "kite"}])
 
 
+def product_row(key: int) -> dict[str, Any]:
+    return {"id": key, "review": "dry and light, with a long finish", "Product Name": f"estate{key}"}
+
+
+def learned_row(key: int) -> dict[str, Any]:
+    return {"id": key, "terms": {key + term: 1.0 for term in range(100)}}
+
+
+def fill_version_10(client: MilvusClient) -> None:
+    """Add an imported table whose BM25 function reads the dynamic field, and a sparse index with block checksums."""
+    import_table(client, "products", list(map(product_row, range(10))))
+    client.flush("products")
+    import_table(client, "products", [product_row(10)])
+
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("terms", DataType.SPARSE_FLOAT_VECTOR)
+    index = client.prepare_index_params("terms", index_type="SPARSE_INVERTED_INDEX", metric_type="IP")
+    client.create_collection("learned", schema=schema, index_params=index)
+    client.insert("learned", list(map(learned_row, range(LEARNED_ROWS))))
+    client.flush("learned")
+
+
 def list_cases(*names: str) -> list[object]:
     """Return the test cases of these examples: each store, and in the extended tier its backup and any bucket."""
     others = [f"backup-{name}" for name in names]
-    others += [f"bucket-{name}" for name in names if name in ("4", "5", "6", "7", "8", "9")]
+    others += [f"bucket-{name}" for name in names if name in ("4", "5", "6", "7", "8", "9", "10")]
     return [*names, *(pytest.param(name, marks=pytest.mark.extended) for name in others)]
 
 
@@ -435,7 +459,23 @@ def test_sign_codes_and_prompts_of_version_9_open(start: Start, example: str) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", "3", "4", "5", "6", "7", "8", "9"), "new"])
+@pytest.mark.parametrize("example", list_cases("10"))
+def test_searched_dynamic_fields_and_sparse_blocks_of_version_10_open(start: Start, example: str) -> None:
+    server = start(example)
+    try:
+        client = connect(server.uri)
+        import_table(client, "products", [product_row(11)])
+        for key in (3, 10, 11):
+            assert [hit["id"] for hit in search_text(client, "products", f"estate{key}")] == [key]
+        (hits,) = client.search("learned", [learned_row(1234)["terms"]], limit=1)
+        assert [(hit["id"], hit["distance"]) for hit in hits] == [(1234, 100)]
+        assert "damaged" not in server.errors()
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", *map(str, range(3, 11))), "new"])
 def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, start: Start, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
     server = start_on_a_new_store(tmp_path) if example == "new" else start(example)

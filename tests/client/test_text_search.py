@@ -16,7 +16,7 @@ from tools.tiny_models import WORDS, write_lookup
 
 import elanus
 from tests.exchange.test_commands import fails, run
-from tests.support.releases import previous_release
+from tests.support.releases import COMMIT_0_8, previous_release
 from tests.support.servers import LocalServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.extended]
@@ -155,7 +155,7 @@ def test_the_command_suggests_and_corrects(server: LocalServer, client: MilvusCl
 
 
 def test_the_previous_release_lacks_only_the_correction(tmp_path: Path, model: Path, capsys: Any) -> None:
-    package = previous_release(tmp_path / "release")
+    package = previous_release(tmp_path / "release", commit=COMMIT_0_8)
     server = LocalServer(tmp_path / "data", prefix=("env", f"PYTHONPATH={package.parent}")).wait_ready()
     try:
         with closing(MilvusClient(server.uri)) as client:

@@ -1,4 +1,4 @@
-"""Record the released API in `tests/released*.txt`, and compare the working tree with it.
+"""Record the released API in `tests/released/`, and compare the working tree with it.
 
     python tools/list_api.py                   at a release: add what the working tree offers
     python tools/list_api.py --commit COMMIT   add the signatures of an earlier release

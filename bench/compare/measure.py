@@ -62,6 +62,7 @@ class Measures(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds from the first insert until indexed and loaded, since some systems index during inserts."""
     indexing_mib: float | None = None
     loaded_mib: float | None = None
+    anonymous_mib: float | None = None
     disk_mib: float | None = None
     ef: int | None = None
     recall: float | None = None
@@ -183,7 +184,8 @@ def _become_ready(one: Contender, data: Dataset) -> Figures:
         raise RuntimeError(f"{counted} rows counted after {len(data.vectors)} were inserted")
     run(server, client.search_singly, one.ask(), data.queries[-WARM_QUERIES:])
     loaded_mib = server.pss_mib(run(server, client.shared_mib, one.client))
-    return {"ready_s": ready_s, "indexing_mib": max(samples), "loaded_mib": loaded_mib}
+    anonymous_mib = server.anonymous_pss_mib()
+    return {"ready_s": ready_s, "indexing_mib": max(samples), "loaded_mib": loaded_mib, "anonymous_mib": anonymous_mib}
 
 
 def _answers(one: Contender, ask: client.Ask, queries: Floats) -> Ints:

@@ -23,7 +23,7 @@ NAMES = {
 """The systems that are shown, in this order."""
 FIGURES = (
     *("p50_ms", "p99_ms", "filtered_p50_ms", "fields_p50_ms", "cpu_ms", "rate_1", "rate_2", "rate_8", "batch_rate"),
-    *("rows_per_s", "ready_s", "filled_s", "rest_mib", "loaded_mib", "disk_mib", "start_s"),
+    *("rows_per_s", "ready_s", "filled_s", "rest_mib", "loaded_mib", "anonymous_mib", "disk_mib", "start_s"),
     *("recall", "filtered_recall"),
 )
 PANELS = ("p50_ms", "filtered_p50_ms", "fields_p50_ms", "rate_2", "rate_8", "filled_s", "loaded_mib", "disk_mib")

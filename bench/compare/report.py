@@ -148,6 +148,7 @@ LINES: tuple[tuple[str, str, Callable[[float], str]], ...] = (
     ("first insert to indexed and loaded, s", "filled_s", _seconds),
     ("peak memory while indexing, MiB PSS", "indexing_mib", _whole),
     ("memory after 1,000 queries, MiB PSS", "loaded_mib", _whole),
+    ("… of which anonymous", "anonymous_mib", _whole),
     ("disk usage, MiB", "disk_mib", _whole),
     ("ef chosen", "ef", _whole),
     ("recall@10", "recall", lambda value: f"{value:.4f}"),

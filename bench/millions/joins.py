@@ -24,7 +24,6 @@ from bench.millions.stores import Sample, Store, summarize
 from bench.millions.workload import BUCKETS, DIMENSION, Progress, Workload
 from bench.parts.beyond_memory import Blends
 from bench.support.results import print_table
-from bench.systems.client import COLLECTION
 from bench.systems.servers import ELANUS, elanus_before
 from elanus.base.thresholds import Thresholds
 from elanus.testing.thresholds import as_environment
@@ -85,6 +84,7 @@ def join(store: Store, workload: Workload, limit_bytes: int) -> dict[str, Any]:
             end_s = time.monotonic() + CALM_S
             return search_while(store, workload, lambda: not is_joining() and time.monotonic() < end_s)
 
+        segments_before = store.count_segments()
         during, after = [], search_until_a_join()
         while is_joining():
             during += search_while(store, workload, is_joining)
@@ -93,7 +93,8 @@ def join(store: Store, workload: Workload, limit_bytes: int) -> dict[str, Any]:
         figures = {name: summarize(samples)._asdict() for name, samples in phases.items() if samples}
         searches_s = figures["after"]["cpu_ms"] / 1000 * STEP_QUERIES * len(during)
         cpu_s = sum(sample.cpu_s for sample in during) - searches_s
-        return figures | {"cpu_s": cpu_s, "peak_gb": peak_bytes / 1e9, "warnings": sorted(warnings)}
+        costs = {"cpu_s": cpu_s, "peak_gb": peak_bytes / 1e9, "warnings": sorted(warnings)}
+        return figures | costs | {"segments": (segments_before, store.count_segments())}
 
 
 def search_beside_merge(store: Store, workload: Workload, limit_bytes: int) -> float:
@@ -139,9 +140,7 @@ def compare(stores: tuple[Store, Store], workload: Workload) -> list[list[str]]:
     with ExitStack() as stack:
         for store in stores:
             warm_up(stack.enter_context(store.serving_loaded()), workload)
-        rows = [
-            ["Segments", *(str(len(one.client.list_persistent_segments(COLLECTION))) for one in stores), "", "", ""]
-        ]
+        rows = [["Segments", *(str(one.count_segments()) for one in stores), "", "", ""]]
         for label, measure in searches.items():
             rounds = [[measure(store, workload) for store in stores] for _ in range(1 + ROUNDS)]
             (old, old_recall), (new, new_recall) = np.median(rounds[1:], axis=0)  # The first fills the page cache.

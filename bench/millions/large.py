@@ -1,4 +1,4 @@
-"""Five million rows, loaded with ample memory, and searched in 3 GB while further rows arrive."""
+"""Five million rows, loaded and joined with ample memory, and searched in 3 GB while further rows arrive."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
 
+from bench.millions.joins import join
 from bench.millions.peers import SEARCHES, load, split_queries, warm_up
 from bench.millions.stores import Store
 from bench.millions.workload import BATCH_ROWS, Progress, Workload
@@ -37,12 +38,15 @@ def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None
     workload = Workload(blends, progress, options.rows or 5_000_000)
     store = Store(ELANUS, progress.directory / f"large-{workload.name}")
     loaded = progress.run_once(store.directory.name, partial(load, store, workload))
+    workload.find_true_keys(10)
+    joined = progress.run_once(f"{store.directory.name}-joined", partial(join, store, workload, 0))
     limit_bytes = max(MEMORY_BYTES_MIN, MEMORY_BYTES_PER_ROW * workload.row_count)
     print_table([f"{workload.row_count:,} rows", ""])
     print_row("Load and index, s", f"{loaded['load_s']:,.0f}")
     print_row("Builds of each row", f"{loaded['builds']:.2f}")
+    print_row("Joins, CPU s", f"{joined['cpu_s']:,.0f}")
+    print_row("Segments, before and after the joins", "{}, {}".format(*joined["segments"]))
     next(workload.make_batches())  # The first batch prepares the others.
-    workload.find_true_keys(10)
     print_table([f"In {limit_bytes / 1e9:.1f} GB", "Median, ms", "p99, ms", "Recall"])
 
     def search_all(suffix: str, span_s: float) -> None:

@@ -73,6 +73,11 @@ def choose_ef(measure: Callable[..., Figures], efs: Sequence[int], target: float
     return next(ef for ef in efs if recalls[ef] >= max(recalls.values()) - RECALL_TOLERANCE)
 
 
+def format_memory(store: Store) -> str:
+    """Return the server's proportional set size in MiB, with its anonymous part in brackets."""
+    return f"{store.server.pss_mib():,.0f} ({store.server.anonymous_pss_mib():,.0f})"
+
+
 def search_in_memory(store: Store, workload: Workload) -> Results:
     """Measure Elanus's second pass over the queries, and its memory."""
     results: Results = {}
@@ -82,7 +87,7 @@ def search_in_memory(store: Store, workload: Workload) -> Results:
             k, is_filtered = SEARCHES[label]
             store.measure(workload, lines, k, is_filtered=is_filtered)
             results[label] = 0, store.measure(workload, lines, k, is_filtered=is_filtered)
-        return results | {"memory": store.server.pss_mib()}
+        return results | {"memory": format_memory(store)}
 
 
 def search_peer_in_memory(peer: PeerStore, workload: Workload, own: Results) -> Results:
@@ -103,7 +108,7 @@ def search_peer_in_memory(peer: PeerStore, workload: Workload, own: Results) -> 
             measure = partial(peer.measure, workload, lines, k, is_filtered=is_filtered)
             chosen = choose_ef(measure, peer.list_widths(k), Figures(*own[label][1]).recall)
             results[label] = chosen, measure(ef=chosen)
-        return results | {"memory": peer.server.pss_mib()}
+        return results | {"memory": format_memory(peer)}
 
 
 def search_within_limit(store: Store, workload: Workload, in_memory: Results) -> Results:
@@ -155,14 +160,14 @@ def format_column(loaded: dict[str, float], in_memory: Results, limited: Results
     return [
         f"{loaded['load_s']:,.0f}",
         builds,
-        f"{in_memory['memory']:,.0f}",
+        in_memory["memory"],
         *searches,
         format_search(limited, "Top 10"),
     ]
 
 
 def format_row(in_memory: Results, limited: Results) -> list[str]:
-    memory = f"{in_memory['memory']:,.0f}" if "memory" in in_memory else ""
+    memory = in_memory.get("memory", "")
     return [*(format_search(limited, label) for label in SEARCHES), format_search(in_memory, "Top 10"), memory]
 
 

@@ -164,6 +164,9 @@ class Store:
         """Return what `elanus status --json` shows."""
         return urllib3.request("POST", f"{self.uri}/elanus/status", json={}).json()["data"]
 
+    def count_segments(self) -> int:
+        return len(self.client.list_persistent_segments(COLLECTION))
+
     def count_indexed_rows(self) -> int:
         """Return the rows of all graphs that Elanus has built since its start."""
         log = (self.directory / "server.log").read_text()

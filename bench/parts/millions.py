@@ -2,7 +2,8 @@
 
   costs  500,000 rows in nine segments, with less and less memory. `--before COMMIT` compares every run with it.
   peers  One million rows beside Milvus and pgvector, with ample memory and in 1 GB.
-  large  Five million rows in 3 GB, beside writes. It needs 45 GB of disk.
+  confined  One million rows that are also loaded and indexed in 1 GB.
+  large  Five million rows after their joins, in 3 GB and beside writes. It needs 45 GB of disk.
   joins  2.8 million rows that `--before COMMIT` has loaded, before and after their joins. It needs 25 GB of disk.
   one_segment  As many in one segment, backed up, restored and erased from. It needs 40 GB of disk.
 
@@ -18,7 +19,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from bench.compare.cli import FULL_DATA, SAMPLE
-from bench.millions import costs, joins, large, one_segment, peers
+from bench.millions import confined, costs, joins, large, one_segment, peers
 from bench.millions.workload import BATCH_ROWS, QUERIES, Progress
 from bench.parts.beyond_memory import Blends
 from bench.support.environment import compile_kernel
@@ -26,6 +27,7 @@ from bench.support.environment import compile_kernel
 SCENARIOS: Final = {
     "costs": costs.run,
     "peers": peers.run,
+    "confined": confined.run,
     "large": large.run,
     "joins": joins.run,
     "one_segment": one_segment.run,

@@ -169,6 +169,10 @@ class Server:
         mapped_mib = sum(_pss_bytes(each.pid, "Pss_Shmem") for each in tree) / MIB
         return sum(_pss_bytes(each.pid) for each in tree) / MIB + max(0.0, shared_mib - mapped_mib)
 
+    def anonymous_pss_mib(self) -> float:
+        """Return the part of `pss_mib` that is neither a mapped file nor shared memory."""
+        return sum(_pss_bytes(each.pid, "Pss_Anon") for each in self._tree()) / MIB
+
     def own_memory_mib(self) -> float:
         """Return the process tree's anonymous memory in MiB.
 

@@ -63,7 +63,7 @@ EXCERPTS: Final[dict[str, Sequence[Excerpt]]] = {
     "bench.parts.live": [Excerpt(".* chunks", "(?!searches answered|writes ack|wrong answers)", ".*connect.*")],
     "bench.parts.many_collections": [Excerpt("Cost", "create|search|dormant|first answer")],
     "bench.parts.millions costs": [Excerpt("Memory, of", r"(?!75 %)\d+ % \| 10 \|", "CPU.*")],
-    "bench.parts.millions": [Excerpt(rows="(?!Builds of|Milvus, DISKANN)")],
+    "bench.parts.millions": [Excerpt(rows=r"(?!Builds of|Milvus, DISKANN \| cannot)")],
     "bench.parts.replicas": [Excerpt(omitted=".*CPU.*")],
     "bench.parts.saturation": [Excerpt("Answers", "(?!0.5 times|.* on one connection)"), Excerpt("The server's")],
     "bench.parts.scale": [
@@ -75,7 +75,7 @@ EXCERPTS: Final[dict[str, Sequence[Excerpt]]] = {
         Excerpt("Wall time", "(?!search, (a third|three|1 % passes, µs)|a row of)", "pymilvus-tcp"),
         Excerpt("Store", "(?!.*-tcp)"),
     ],
-    "bench.parts.tenants": [Excerpt(rows=r"Top 10 of (?!a medium)|10 documents \||10 of")],
+    "bench.parts.tenants": [Excerpt(rows=r"Top 10 of (?!the largest)|10 documents \||10 of")],
     "bench.parts.tiered_storage --only-larger": [Excerpt(rows=r"(?!.*\| plain)", omitted="Hedges|Median.*")],
     "bench.parts.tiered_storage": [Excerpt(rows=r"0\.[81]: .*\| (plain|1 in 300)", omitted="Hedges")],
     "bench.parts.vectordbbench": [Excerpt(".* x 768", omitted="… CPU s")],

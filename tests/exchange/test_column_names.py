@@ -15,6 +15,7 @@ from pymilvus import MilvusClient
 import elanus
 from elanus.exchange.notes import as_note
 from elanus.exchange.readers.file_readers import TextFileOptions, open_source
+from elanus.exchange.schema.column_matching import match_columns
 from elanus.exchange.schema.inference import FieldChoices
 from elanus.exchange.schema.proposal import FieldProposal, Proposal
 from elanus.exchange.schema.survey import survey
@@ -104,6 +105,20 @@ def test_a_collection_without_records_matches_by_order_and_shows_the_pairs(tmp_p
     (warning,) = (note for note in later.notes if as_note(note).is_warning)
     assert "order: имя → field, скидка → field_2, цена → field_3;" in warning
     assert list_places(later) == {"id": "id", "имя": "field", "скидка": "field_2", "цена": "field_3", "Year": "year"}
+
+
+@pytest.mark.parametrize("others", [[], ["скидка"]])
+def test_a_collection_made_from_an_export_takes_the_first_table(tmp_path: Path, others: list[str]) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", ["field", "field_2", *others])).proposal)
+    later = plan(write_table(tmp_path / "a.csv", ["имя", "цена", *others]), schema)
+    assert list_places(later) == {"id": "id", "имя": "field", "цена": "field_2"} | dict.fromkeys(others, "field_3")
+    (warning,) = (note for note in later.notes if as_note(note).is_warning)
+    assert "order: имя → field, цена → field_2;" in warning
+
+
+def test_an_ambiguous_name_does_not_find_a_generated_key() -> None:
+    schema = CollectionSchema("c", (FieldSchema(0, "id", DataType.INT64, is_primary=True, auto_id=True),))
+    assert not match_columns(schema, ["Клиент ID"])
 
 
 def test_only_a_collection_with_records_keeps_an_ambiguous_name_as_a_key(tmp_path: Path) -> None:

@@ -40,6 +40,10 @@ def has_records(schema: CollectionSchema) -> bool:
     return any(field.description.startswith((_RECORD, KEY_DESCRIPTION)) for field in schema.fields)
 
 
+def _has_record(field: FieldSchema | None) -> bool:
+    return field is not None and field.description.startswith(_RECORD)
+
+
 def match_columns(
     schema: CollectionSchema, columns: Sequence[str], *, by_record: bool = True
 ) -> dict[str, FieldSchema]:
@@ -54,8 +58,9 @@ def match_columns(
                 matches[column] = free.pop(field.name)
 
     derived = field_names(columns)
-    if has_records(schema):
-        for column in find_ambiguous(columns):
+    of_known_origin = {field.name.lower() for field in schema.fields if _has_record(field) or field.auto_id}
+    for column in find_ambiguous(columns):
+        if derived[column].lower() in of_known_origin:
             del derived[column]
     if by_record and not _are_own_names(schema, columns):
         match(record_column, lambda field: field.description)
@@ -73,19 +78,13 @@ def _strip_brackets(text: str) -> str:
 
 def _are_own_names(schema: CollectionSchema, columns: Collection[str]) -> bool:
     """Return whether the columns are named after the fields, as in an export, and not as in the first table."""
-    recorded = [field for field in schema.fields if field.description.startswith(_RECORD)]
+    recorded = [field for field in schema.fields if _has_record(field)]
     foreign = {record_column(column) for column in columns if schema.field(column) is None}
     return all(field.name in columns and field.description not in foreign for field in recorded)
 
 
 def _fold(text: str) -> str:
     return " ".join(unicodedata.normalize("NFKC", text).casefold().split())
-
-
-def _depends_on_order(schema: CollectionSchema, names: Mapping[str, str], columns: Sequence[str]) -> bool:
-    """Return whether an ambiguous column has found its field or key by its derived name, for lack of records."""
-    ambiguous = set() if has_records(schema) else find_ambiguous(columns)
-    return any(names[column].lower() != column.strip().lower() for column in ambiguous & names.keys())
 
 
 def describe_matches(
@@ -96,7 +95,7 @@ def describe_matches(
     notes: list[str] = []
     renamed = []
     for column, field in matches.items():
-        if not field.description.startswith(_RECORD):
+        if not _has_record(field):
             if _fold(column) != _fold(field.name):
                 renamed.append(column)
         elif _fold(field.description) != _fold(record_column(column)):
@@ -108,9 +107,10 @@ def describe_matches(
     def list_pairs(chosen: Collection[str]) -> str:
         return ", ".join(f"{column} → {name}" for column, name in names.items() if column in chosen)
 
-    if _depends_on_order(schema, names, columns):
-        doubt = f"{schema.name} does not record its columns, so check these pairs, which depend on their order"
-        notes.append(warning(f"{doubt}: {list_pairs(find_ambiguous(columns))}", _FROM_ADVICE))
+    unrecorded = {column for column in find_ambiguous(columns) & names.keys() if not _has_record(matches.get(column))}
+    if any(_fold(names[column]) != _fold(column) for column in unrecorded):
+        doubt = f"{schema.name} does not record these columns, so check the pairs, which depend on their order"
+        notes.append(warning(f"{doubt}: {list_pairs(unrecorded)}", _FROM_ADVICE))
     elif renamed:
         notes.append(f"these columns fill fields of other names: {list_pairs(renamed)}")
     if unnamed := list(filter(is_unnamed, names)):

@@ -99,10 +99,19 @@ def test_a_remark_alone_is_no_row_and_makes_no_total(tmp_path: Path) -> None:
         [[f"Detail {letter}", "Atlas"] for letter in "abcdef"],
     ],
 )
-def test_titles_above_a_sparse_table_are_no_header(tmp_path: Path, above: list[list[str]]) -> None:
-    header = ["code", "name", "note", "owner", "room"]
+@pytest.mark.parametrize("label", ["owner", "name of the deputy", "note"])
+def test_titles_above_a_sparse_table_are_no_header(tmp_path: Path, above: list[list[str]], label: str) -> None:
+    header = ["code", "name", "note", label, "room"]
     rows = [*above, header, *([f"k{key}", "tea"] for key in range(20))]
-    assert list(read(save(tmp_path / "a.xlsx", {"Goods": rows}))[0]) == header
+    columns, _ = read(save(tmp_path / "a.xlsx", {"Goods": rows}))
+    assert [name.removesuffix("_2") for name in columns] == header
+
+
+def test_a_doubtful_header_is_reported(tmp_path: Path) -> None:
+    rows = [["word", "kind", "origin"], *([f"w{key}", f"k{key}", f"o{key}"] for key in range(20))]
+    rows[3] += [None, "check", "later"]
+    columns, (warning,) = read(save(tmp_path / "a.xlsx", {"Words": rows}))
+    assert len(columns["word"]) == 20 and "line 1 is taken for the header, although line 4" in warning
 
 
 def test_a_longer_row_of_a_csv_file_stays_invalid(tmp_path: Path) -> None:

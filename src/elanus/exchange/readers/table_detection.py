@@ -32,7 +32,7 @@ _USUAL_SHARE, _NEARLY_ALL_SHARE = 0.5, 0.9
 """The shares of rows that fill a column which a header must name, if its rival looks like a header, and if not."""
 _TITLE_ROWS_MAX: Final = 5
 _BANNER_ROWS_MAX: Final = 10
-_LABEL_WORDS_MAX: Final = 3
+_LABEL_WORDS_MEAN_MAX: Final = 3
 _YEAR: Final = re.compile(r"(1[89]|20)\d\d")
 
 
@@ -101,13 +101,17 @@ def find_layout(block: Block, *, has_remarks: bool = False) -> Layout:
         return Layout((), 0, ())
     counts = [sum(map(bool, cells)) for _, cells in table]
     position = next(position for position, count in enumerate(counts) if count >= max(counts) - (max(counts) > 2))
+    fullest = position
     if has_remarks:
-        position = _find_narrower_header(table, position)
+        position = _find_narrower_header(table, fullest)
     line, cells = table[position]
     width = _find_width(cells)
     notes: list[str] = [warning(f"skipped above the table: {_shown(above)}") for _, above in table[:position]]
+    rows = [row for _, row in table]
+    if position != fullest and _is_header(rows[fullest]) and not _recurs(rows, fullest):
+        notes.append(warning(f"line {line} is taken for the header, although line {table[fullest][0]} has more cells"))
     if not _is_header(cells[:width]):
-        widest = max(_find_width(row) for _, row in table)
+        widest = max(_find_width(row) for row in rows)
         notes.append("there is no header: the columns are numbered")
         return Layout(tuple(f"{UNNAMED}{number + 1}" for number in range(widest)), line, tuple(notes))
     following = table[position + 1 :]
@@ -156,12 +160,18 @@ def _stands_out(table: Sequence[tuple[int, list[str]]], position: int) -> bool:
 
 
 def _has_labels(rows: Sequence[Sequence[str]], position: int) -> bool:
-    """Return whether an early row has short, distinct words without a gap, none of which recurs in its column."""
+    """Return whether an early row has short texts without a gap, none of which recurs in its column."""
     cells = rows[position][: _find_width(rows[position])]
-    if position > _BANNER_ROWS_MAX or len(set(cells) - {""}) < len(cells):
+    if position > _BANNER_ROWS_MAX or not all(cells):
         return False
-    are_short = all(len(cell.split()) <= _LABEL_WORDS_MAX for cell in cells)
-    return are_short and all(sum(row[column] == cell for row in rows) == 1 for column, cell in enumerate(cells))
+    are_short = sum(len(cell.split()) for cell in cells) <= _LABEL_WORDS_MEAN_MAX * len(cells)
+    return are_short and not _recurs(rows, position)
+
+
+def _recurs(rows: Sequence[Sequence[str]], position: int) -> bool:
+    """Return whether another row has one of this row's texts in the same column."""
+    filled = [(column, cell) for column, cell in enumerate(rows[position]) if cell]
+    return any(sum(row[column] == cell for row in rows) > 1 for column, cell in filled)
 
 
 def fit_sheet(sheet: Block) -> tuple[Block, Layout]:

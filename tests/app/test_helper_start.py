@@ -110,6 +110,8 @@ def test_a_helper_stays_if_a_restart_would_take_something_away(folder: Path, mon
     [
         ({}, {}, True, "keeps writers out"),
         ({"ELANUS_MEMORY_LIMIT": "2G"}, {}, False, "would lose ELANUS_MEMORY_LIMIT"),
+        ({"ELANUS_MEMORY_LIMIT": "2G"}, {"ELANUS_MEMORY_LIMIT": "1G"}, False, "would lose ELANUS_MEMORY_LIMIT"),
+        ({}, {"ELANUS_EMBEDDED_LOOPBACK": "true"}, False, "would lose ELANUS_EMBEDDED_LOOPBACK"),
         ({}, {"ELANUS_MODELS_KEYS_FILE": "keys.toml"}, False, "no absolute path"),
         ({}, {"ELANUS_MODELS_ADDRESSES": "no address"}, False, "a setting is invalid"),
     ],
@@ -174,6 +176,28 @@ def test_every_variable_of_a_provider_is_compared(tmp_path: Path) -> None:
 
 
 # --- starting together ---
+def test_a_slow_helper_delays_no_client_of_another_store(
+    folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow = embedded_link.link_to(tmp_path / "slow")
+    arrived, released = threading.Event(), threading.Event()
+
+    def greet_when_released() -> None:
+        arrived.set()
+        released.wait(WAIT_S_MAX)
+        raise TimeoutError
+
+    monkeypatch.setattr(slow, "_join_suitable_helper", greet_when_released)
+    with ThreadPoolExecutor(1) as pool:
+        joining = pool.submit(slow.ensure)
+        assert arrived.wait(WAIT_S_MAX)
+        elanus.connect(folder).close()
+        assert not joining.done()
+        released.set()
+        with pytest.raises(UnavailableError, match="does not answer"):
+            joining.result()
+
+
 def test_a_helper_that_loses_the_race_imports_no_server(tmp_path: Path) -> None:
     code = f"{embedded_link.LAUNCH}; print('numpy' in sys.modules)"
     lock = DirectoryLock.acquire(str(tmp_path))

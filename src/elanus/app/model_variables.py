@@ -22,6 +22,8 @@ _NAMES: Final = re.compile(
 """Not every `MILVUS_` variable: applications keep their own settings, such as `MILVUS_URI`, under that prefix."""
 _OTHER_SETTINGS: Final = re.compile(r"ELANUS_(?!MODELS_|EMBEDDED_|RUNTIME_DIR)\w+", re.ASCII)
 """They cause no restart, but a restart must not lose them. Those of the section `embedded` end with their helper."""
+_LOOPBACK: Final = "ELANUS_EMBEDDED_LOOPBACK"
+"""Chooses the address that open clients keep, so it counts also when it is not set."""
 _KEYS_FILE: Final = "ELANUS_MODELS_KEYS_FILE"
 
 
@@ -36,7 +38,8 @@ def digest_model_variables(environment: Mapping[str, str]) -> dict[str, str]:
 
 def digest_all_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Like `digest_model_variables`, with the server's other settings."""
-    return _digest(environment, _NAMES) | _digest(environment, _OTHER_SETTINGS)
+    loopback = hashlib.sha256(_describe(_LOOPBACK, environment.get(_LOOPBACK, ""))).hexdigest()
+    return _digest(environment, _NAMES) | _digest(environment, _OTHER_SETTINGS) | {_LOOPBACK: loopback}
 
 
 def explain_invalid(environment: Mapping[str, str]) -> str:

@@ -91,7 +91,7 @@ def test_a_helper_stays_if_a_restart_would_take_something_away(folder: Path, mon
         without.setenv("MILVUS_URI", "an application's own")
         elanus.connect(folder).close()
         without.setenv(VARIABLE, KEY)
-        assert_warned("would lose MILVUS_COHERE_API_KEY")
+        assert_warned("would change MILVUS_COHERE_API_KEY")
     with monkeypatch.context() as changed:
         changed.setenv(VARIABLE, KEY)
         joined = join_helper(runtime_directory(os.path.realpath(folder)))
@@ -109,9 +109,9 @@ def test_a_helper_stays_if_a_restart_would_take_something_away(folder: Path, mon
     ("before", "after", "is_read_only", "reason"),
     [
         ({}, {}, True, "keeps writers out"),
-        ({"ELANUS_MEMORY_LIMIT": "2G"}, {}, False, "would lose ELANUS_MEMORY_LIMIT"),
-        ({"ELANUS_MEMORY_LIMIT": "2G"}, {"ELANUS_MEMORY_LIMIT": "1G"}, False, "would lose ELANUS_MEMORY_LIMIT"),
-        ({}, {"ELANUS_EMBEDDED_LOOPBACK": "true"}, False, "would lose ELANUS_EMBEDDED_LOOPBACK"),
+        ({"ELANUS_MEMORY_LIMIT": "2G"}, {}, False, "would change ELANUS_MEMORY_LIMIT"),
+        ({"ELANUS_MEMORY_LIMIT": "2G"}, {"ELANUS_MEMORY_LIMIT": "1G"}, False, "would change ELANUS_MEMORY_LIMIT"),
+        ({}, {"ELANUS_EMBEDDED_LOOPBACK": "true"}, False, "would change ELANUS_EMBEDDED_LOOPBACK"),
         ({}, {"ELANUS_MODELS_KEYS_FILE": "keys.toml"}, False, "no absolute path"),
         ({}, {"ELANUS_MODELS_ADDRESSES": "no address"}, False, "a setting is invalid"),
     ],

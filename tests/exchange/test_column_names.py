@@ -121,6 +121,26 @@ def test_an_ambiguous_name_does_not_find_a_generated_key() -> None:
     assert not match_columns(schema, ["Клиент ID"])
 
 
+def test_an_ambiguous_name_finds_only_a_key_that_has_such_a_name(tmp_path: Path) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", ["name"])).proposal)
+    assert not match_columns(schema, ["Менеджер ID"])
+    key = msgspec.structs.replace(schema.fields[0], name="field")
+    assert match_columns(CollectionSchema("c", (key,)), ["артикул"]) == {"артикул": key}
+
+
+def test_a_record_beats_a_derived_name(tmp_path: Path) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", ["usd", "Скидка (USD)"])).proposal)
+    assert list_places(plan(write_table(tmp_path / "a.csv", ["Скидка USD"]), schema))["Скидка USD"] == "usd_2"
+
+
+@pytest.mark.parametrize("column", ["Фото URL", "Url!"])
+def test_a_declared_name_beats_a_derived_name(tmp_path: Path, column: str) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", ["url"])).proposal)
+    fields = {"id": FieldProposal("INT64", key=True), "photo": FieldProposal("VARCHAR", source=column)}
+    declared = plan(write_table(tmp_path / "a.csv", [column]), schema, declared=Proposal("c", fields))
+    assert list_places(declared)[column] == "photo"
+
+
 def test_only_a_collection_with_records_keeps_an_ambiguous_name_as_a_key(tmp_path: Path) -> None:
     first = plan(write_table(tmp_path / "a.csv", ["year"])).proposal
     path = write_table(tmp_path / "a.csv", ["year", "Størrelse"])

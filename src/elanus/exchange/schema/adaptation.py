@@ -130,7 +130,8 @@ def _match_fields(
     # A name that the user has chosen, or the placeholder's, stands for itself.
     named = match_columns(schema, [name for name in guesses if sources[name] not in (columns or ())], by_record=False)
     others = msgspec.structs.replace(schema, fields=tuple(one for one in schema.fields if one not in named.values()))
-    by_column = match_columns(others, columns or [sources[name] for name in guesses if name not in named])
+    unmatched = columns or [sources[name] for name in guesses if name not in named]
+    by_column = match_columns(others, unmatched, by_derived_name=columns is not None)
     matches = {name: named.get(name) or by_column.get(column) for name, column in sources.items()}
     vectors = [name for name, guess in guesses.items() if guess.dim and not matches[name] and name != PLACEHOLDER]
     unfilled = [field for field in schema.fields if not field.struct_name and field not in matches.values()]

@@ -44,8 +44,18 @@ def _has_record(field: FieldSchema | None) -> bool:
     return field is not None and field.description.startswith(_RECORD)
 
 
+def _takes_ambiguous_name(field: FieldSchema) -> bool:
+    """Return whether the field may have been made for a column with an ambiguous name, as those of an export are.
+
+    A wrong key would replace rows, so an imported key does only if its name is that of a column without ASCII letters.
+    """
+    if field.description == KEY_DESCRIPTION and not field.name.startswith("field"):
+        return False
+    return not _has_record(field) and not field.auto_id
+
+
 def match_columns(
-    schema: CollectionSchema, columns: Sequence[str], *, by_record: bool = True
+    schema: CollectionSchema, columns: Sequence[str], *, by_record: bool = True, by_derived_name: bool = True
 ) -> dict[str, FieldSchema]:
     """Return the field of each column that has one. No two get the same. `by_record` lets a record beat a name."""
     free = {field.name: field for field in schema.fields if not (field.is_dynamic or field.struct_name)}
@@ -58,17 +68,18 @@ def match_columns(
                 matches[column] = free.pop(field.name)
 
     derived = field_names(columns)
-    of_known_origin = {field.name.lower() for field in schema.fields if _has_record(field) or field.auto_id}
+    takers = {field.name.lower() for field in schema.fields if _takes_ambiguous_name(field)}
     for column in find_ambiguous(columns):
-        if derived[column].lower() in of_known_origin:
+        if derived[column].lower() not in takers:
             del derived[column]
     if by_record and not _are_own_names(schema, columns):
         match(record_column, lambda field: field.description)
     match(lambda column: column, lambda field: field.name)
     match(lambda column: _fold(record_column(column)), lambda field: _fold(field.description))
     match(lambda column: column.strip().lower(), lambda field: field.name.lower())
-    match(lambda column: derived.get(column, "").lower(), lambda field: field.name.lower())
     match(lambda column: _strip_brackets(record_column(column)), lambda field: _strip_brackets(field.description))
+    if by_derived_name:
+        match(lambda column: derived.get(column, "").lower(), lambda field: field.name.lower())
     return matches
 
 

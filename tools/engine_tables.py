@@ -27,6 +27,7 @@ EXPECTED = [
 
 
 def write_with_spark(lake: Path) -> None:
+    """Call this before any client connects: PySpark forks to start Java, and gRPC's threads can abort that child."""
     from pyspark.ml.linalg import Vectors
     from pyspark.sql import SparkSession
 
@@ -83,7 +84,7 @@ def run_job(client: Any, collection: str, directory: Path) -> str:
 
 
 def check_engines(url: str, lake: Path) -> None:
-    write_with_spark(lake)
+    """Call `write_with_spark` first."""
     write_with_ray(lake)
     client = elanus.connect(url)
     partitioning = pyarrow.dataset.partitioning(pyarrow.schema({"month": pyarrow.string()}), flavor="hive")

@@ -111,6 +111,7 @@ def main() -> None:
     start_loopback()
     os.environ.update(LOCAL_ENGINES)
     write_texts(home / "lake/texts")
+    engine_tables.write_with_spark(home / "lake")
     with serve(home / "lake") as url:
         client = elanus.connect(url)
         schema = client.create_schema()

@@ -9,6 +9,7 @@ import base64
 import contextlib
 import hashlib
 import hmac
+import importlib.util
 import os
 import random
 import shutil
@@ -226,11 +227,12 @@ def make_bucket(port: int) -> None:
 
 def start_moto(directory: Path) -> Service:
     """Start moto's in-memory S3 server and create the test bucket."""
-    program = Path(sys.executable).with_name("moto_server")
-    if not program.exists():
+    if importlib.util.find_spec("moto") is None:
         pytest.skip("needs moto: pip install 'moto[server]'")
     port = free_port()
-    service = S3Server([str(program), "-H", "127.0.0.1", "-p", str(port)], port, directory / "moto.log")
+    program = Path(__file__).with_name("moto_server.py")
+    command = [sys.executable, "-P", str(program), "-H", "127.0.0.1", "-p", str(port)]
+    service = S3Server(command, port, directory / "moto.log")
     service.wait_ready()
     return service
 

@@ -157,6 +157,45 @@ def test_other_brackets_find_the_same_field(tmp_path: Path) -> None:
     assert list_places(later) == {"id": "id", **expected}
 
 
+@pytest.mark.parametrize(
+    ("first", "later"),
+    [
+        (["Dose 2,5 mg", "Dose 25 mg"], ["Dose (2,5 mg)", "Dose (25 mg)"]),
+        (["Доза 2,5 мг", "Доза 25 мг"], ["Доза (2,5 мг)", "Доза (25 мг)"]),
+        (["User Name", "Username"], ["User  Name:", "Username:"]),
+        (["Preis 1,5 l"], ["Preis 1.5 l", "Preis 15 l"]),
+        (["商品名称", "商品价格"], ["商品\n名称", "商品 (价格)"]),
+    ],
+)
+def test_separators_matter_only_within_ascii_words(tmp_path: Path, first: list[str], later: list[str]) -> None:
+    created = plan(write_table(tmp_path / "a.csv", first))
+    places = list_places(plan(write_table(tmp_path / "a.csv", later), create(created.proposal)))
+    assert [places[column] for column in later[: len(first)]] == [list_places(created)[column] for column in first]
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+@pytest.mark.parametrize(("column", "key"), [("商品ID", "id"), ("Løbenr", "l_benr")])
+def test_the_key_option_confirms_an_ambiguous_key_after_an_export(
+    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: Any, column: str, key: str
+) -> None:
+    table, exported, copy = tmp_path / f"of_{key}.csv", str(tmp_path / "export.csv"), f"copy_{key}"
+    options = ("--to", server.uri, "--yes", "--no-wait")
+    table.write_text(f"{column},名称\n1,红茶\n2,绿茶\n", encoding="utf-8")
+    run(capsys, "import", str(table), "--key", column, *options)
+    run(capsys, "export", table.stem, exported, "--from", server.uri)
+    run(capsys, "import", exported, "--into", copy, "--key", key, *options)
+
+    table.write_text(f"{column},名称\n2,乌龙\n3,白茶\n", encoding="utf-8")
+    command = ("import", str(table), "--into", copy, *options)
+    assert f"If {column} holds the same keys, name it with --key" in fails(capsys, *command)
+    run(capsys, *command, "--key", column)
+    run(capsys, *command, "--key", key)
+    elanus.import_table(client, copy, table, key=column)
+    stored = client.query(copy, f"{key} > 0", ["field"], consistency_level="Strong")
+    assert {row[key]: row["field"] for row in stored} == {1: "红茶", 2: "乌龙", 3: "白茶"}
+
+
 def test_the_dynamic_keys_of_a_wide_table_do_not_depend_on_its_order(tmp_path: Path) -> None:
     columns = [f"столбец {letter}{other}" for letter in "абв" for other in "абвгдежзиклмнопрстуфхцчшэ"]
     first = plan(write_table(tmp_path / "a.csv", columns))

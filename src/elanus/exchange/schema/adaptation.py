@@ -8,7 +8,7 @@ import msgspec
 
 from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.readers.json_tables import list_names
-from elanus.exchange.schema.column_matching import has_records, match_columns
+from elanus.exchange.schema.column_matching import find_key_candidate, has_records, match_columns
 from elanus.exchange.schema.column_names import field_names, find_ambiguous
 from elanus.exchange.schema.proposal import PLACEHOLDER, FieldProposal, Proposal, ProposalError, find_free_name
 from elanus.exchange.schema.survey import SurveyResult, find_surveys
@@ -36,11 +36,14 @@ def require_columns(proposal: Proposal, found: SurveyResult, schema: CollectionS
     if missing := [name for name in dict.fromkeys(required) if name not in filled]:
         if name := next((name for name in missing if name in found.unsupported), ""):
             raise ProposalError(f"{name} is required, and cannot be imported, because {found.unsupported[name]}")
+        advice = Advice(", or name it with `from` in ", Option("schema"))
+        if schema is not None and (candidate := find_key_candidate(schema, found.table_columns)):
+            advice = Advice(f". If {candidate} holds the same keys, name it with ", Option("key"))
         raise ProposalError(
             Note(
                 f"{proposal.collection} requires {list_names(missing)}, but the columns are "
                 f"{list_names(list(found.columns))}. Add or rename a column",
-                Advice(", or name it with `from` in ", Option("schema")),
+                advice,
             )
         )
 

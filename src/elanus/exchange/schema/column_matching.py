@@ -12,6 +12,8 @@ import zlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
+import msgspec
+
 from elanus.exchange.notes import Advice, Option, warning
 from elanus.exchange.readers.json_tables import list_names
 from elanus.exchange.readers.table_detection import is_unnamed
@@ -22,7 +24,9 @@ _RECORD: Final = "Imported from the column "
 """Begins the description of a field that records its column, so it must never change."""
 KEY_DESCRIPTION: Final = "The key of an imported row"
 """Marks a collection that would record its columns, although none has needed it. It must never change."""
-_BRACKETS: Final = re.compile(r"[\s()\[\]{},:;]")
+_BRACKETS: Final = re.compile(r"[\s()\[\]{},:;]+")
+_OPTIONAL_SPACE: Final = re.compile(r"(?<![a-z0-9]) | (?![a-z0-9])")
+"""A space between ASCII letters or digits matters, as it does in a derived name: `2,5` is not `25`."""
 RECORDED_CHARACTERS_MAX: Final = 500
 """A longer name is recorded by its beginning and a checksum."""
 _FROM_ADVICE: Final = Advice("; `from` in ", Option("schema"), " names each field's column")
@@ -52,6 +56,23 @@ def _takes_ambiguous_name(field: FieldSchema) -> bool:
     if field.description == KEY_DESCRIPTION and not field.name.startswith("field"):
         return False
     return not _has_record(field) and not field.auto_id
+
+
+def find_key_candidate(schema: CollectionSchema, columns: Sequence[str]) -> str | None:
+    """Return the column whose ambiguous name is that of an imported key, which it fills only if the user says so."""
+    key = schema.primary
+    if key.description != KEY_DESCRIPTION or key.auto_id or key in match_columns(schema, columns).values():
+        return None
+    return next((column for column, name in field_names(columns).items() if name.lower() == key.name.lower()), None)
+
+
+def record_chosen_key(schema: CollectionSchema, columns: Sequence[str], choice: str) -> CollectionSchema:
+    """Return the schema as if its key recorded the candidate column, if the user has chosen that as the key."""
+    key, candidate = schema.primary, find_key_candidate(schema, columns)
+    if candidate is None or choice not in (candidate, key.name):
+        return schema
+    recorded = msgspec.structs.replace(key, description=record_column(candidate))
+    return msgspec.structs.replace(schema, fields=tuple(recorded if one == key else one for one in schema.fields))
 
 
 def match_columns(
@@ -84,7 +105,7 @@ def match_columns(
 
 
 def _strip_brackets(text: str) -> str:
-    return _BRACKETS.sub("", _fold(text))
+    return _OPTIONAL_SPACE.sub("", _BRACKETS.sub(" ", _fold(text)))
 
 
 def _are_own_names(schema: CollectionSchema, columns: Collection[str]) -> bool:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from elanus.exchange.client import MilvusServer
+from elanus.exchange.schema.column_matching import record_chosen_key
 from elanus.model.schema import CollectionSchema
 
 
@@ -50,6 +51,11 @@ class ImportTarget:
         if self._is_new_store or not self.client.has_collection(self.collection):
             return None
         return self.server.describe(self.collection)[0]
+
+    def confirm_key(self, columns: Sequence[str], choice: str) -> None:
+        """Let the column that the user has chosen as the key fill the key, although its name is ambiguous."""
+        if self.schema is not None:
+            self.schema = record_chosen_key(self.schema, columns, choice)
 
     def read_facts(self) -> TargetFacts:
         """Ask the server, unless it does not exist yet."""

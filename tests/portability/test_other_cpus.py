@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import platform
 import shutil
 from collections.abc import Iterator
@@ -57,6 +58,8 @@ FLUSHED, ROWS, QUERIES, DIMENSION = 6000, 6100, 10, 64
 def cpu(request: pytest.FixtureRequest) -> Cpu:
     if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
         pytest.skip("needs Linux on x86-64")
+    if request.param is WITHOUT_AVX and (core_type := os.environ.get("OPENBLAS_CORETYPE")) not in (None, "Nehalem"):
+        pytest.skip(f"OPENBLAS_CORETYPE={core_type} gives NumPy instructions that the emulated CPU may lack")
     return request.param
 
 

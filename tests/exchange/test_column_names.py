@@ -165,6 +165,7 @@ def test_other_brackets_find_the_same_field(tmp_path: Path) -> None:
         (["User Name", "Username"], ["User  Name:", "Username:"]),
         (["Preis 1,5 l"], ["Preis 1.5 l", "Preis 15 l"]),
         (["商品名称", "商品价格"], ["商品\n名称", "商品 (价格)"]),
+        (["Цена USD", "Объём 0,5 л"], ["Цена_USD", "Объём 0.5 л"]),
     ],
 )
 def test_separators_matter_only_within_ascii_words(tmp_path: Path, first: list[str], later: list[str]) -> None:
@@ -194,6 +195,32 @@ def test_the_key_option_confirms_an_ambiguous_key_after_an_export(
     elanus.import_table(client, copy, table, key=column)
     stored = client.query(copy, f"{key} > 0", ["field"], consistency_level="Strong")
     assert {row[key]: row["field"] for row in stored} == {1: "红茶", 2: "乌龙", 3: "白茶"}
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+@pytest.mark.parametrize("first", ["ID", "商品ID"])
+def test_the_key_option_confirms_a_key_that_records_another_column(
+    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: Any, first: str
+) -> None:
+    table = tmp_path / f"renamed_{len(first)}.csv"
+    command = ("import", str(table), "--to", server.uri, "--yes", "--no-wait")
+    table.write_text(f"{first},count\n1,10\n2,20\n", encoding="utf-8")
+    run(capsys, *command, "--key", first)
+
+    table.write_text("产品ID,count\n2,21\n3,30\n", encoding="utf-8")
+    assert "If 产品ID holds the same keys, name it with --key" in fails(capsys, *command)
+    assert "there is no column id to be the key" in fails(capsys, *command, "--key", "id")
+    run(capsys, *command, "--key", "产品ID")
+    stored = client.query(table.stem, "id > 0", ["count"], consistency_level="Strong")
+    assert {row["id"]: row["count"] for row in stored} == {1: 10, 2: 21, 3: 30}
+
+
+def test_a_field_that_loses_its_values_to_a_renamed_column_is_reported(tmp_path: Path) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", ["Цена USD"])).proposal)
+    later = plan(write_table(tmp_path / "a.csv", ["Стоимость USD"]), schema)
+    (warning,) = (note for note in later.notes if as_note(note).is_warning)
+    assert "Стоимость USD does not fill usd, which was made for Цена USD, so a replaced row loses its value" in warning
 
 
 def test_the_dynamic_keys_of_a_wide_table_do_not_depend_on_its_order(tmp_path: Path) -> None:

@@ -24,7 +24,7 @@ _RECORD: Final = "Imported from the column "
 """Begins the description of a field that records its column, so it must never change."""
 KEY_DESCRIPTION: Final = "The key of an imported row"
 """Marks a collection that would record its columns, although none has needed it. It must never change."""
-_BRACKETS: Final = re.compile(r"[\s()\[\]{},:;]+")
+_SEPARATORS: Final = re.compile(r"[\s()\[\]{},:;._]+")
 _OPTIONAL_SPACE: Final = re.compile(r"(?<![a-z0-9]) | (?![a-z0-9])")
 """A space between ASCII letters or digits matters, as it does in a derived name: `2,5` is not `25`."""
 RECORDED_CHARACTERS_MAX: Final = 500
@@ -48,6 +48,10 @@ def _has_record(field: FieldSchema | None) -> bool:
     return field is not None and field.description.startswith(_RECORD)
 
 
+def _read_record(field: FieldSchema) -> str:
+    return field.description.removeprefix(_RECORD)
+
+
 def _takes_ambiguous_name(field: FieldSchema) -> bool:
     """Return whether the field may have been made for a column with an ambiguous name, as those of an export are.
 
@@ -60,16 +64,28 @@ def _takes_ambiguous_name(field: FieldSchema) -> bool:
 
 def find_key_candidate(schema: CollectionSchema, columns: Sequence[str]) -> str | None:
     """Return the column whose ambiguous name is that of an imported key, which it fills only if the user says so."""
-    key = schema.primary
-    if key.description != KEY_DESCRIPTION or key.auto_id or key in match_columns(schema, columns).values():
+    if schema.primary.auto_id:
         return None
-    return next((column for column, name in field_names(columns).items() if name.lower() == key.name.lower()), None)
+    return _find_withheld(schema, columns, match_columns(schema, columns)).get(schema.primary.name)
+
+
+def _find_withheld(
+    schema: CollectionSchema, columns: Sequence[str], matches: Mapping[str, FieldSchema]
+) -> dict[str, str]:
+    """Return, for each field that no column fills, the column without a field whose derived name it has."""
+    unmatched = {name.lower(): column for column, name in field_names(columns).items() if column not in matches}
+    unfilled = [field.name for field in schema.fields if field not in matches.values()]
+    return {name: unmatched[name.lower()] for name in unfilled if name.lower() in unmatched}
 
 
 def record_chosen_key(schema: CollectionSchema, columns: Sequence[str], choice: str) -> CollectionSchema:
-    """Return the schema as if its key recorded the candidate column, if the user has chosen that as the key."""
+    """Return the schema as if its key recorded the candidate column, if the user has chosen that as the key.
+
+    The name of a key that records a column stands for that column, so it chooses no other.
+    """
     key, candidate = schema.primary, find_key_candidate(schema, columns)
-    if candidate is None or choice not in (candidate, key.name):
+    spellings = (candidate,) if _has_record(key) else (candidate, key.name)
+    if candidate is None or choice not in spellings:
         return schema
     recorded = msgspec.structs.replace(key, description=record_column(candidate))
     return msgspec.structs.replace(schema, fields=tuple(recorded if one == key else one for one in schema.fields))
@@ -98,14 +114,14 @@ def match_columns(
     match(lambda column: column, lambda field: field.name)
     match(lambda column: _fold(record_column(column)), lambda field: _fold(field.description))
     match(lambda column: column.strip().lower(), lambda field: field.name.lower())
-    match(lambda column: _strip_brackets(record_column(column)), lambda field: _strip_brackets(field.description))
+    match(lambda column: _fold_separators(record_column(column)), lambda field: _fold_separators(field.description))
     if by_derived_name:
         match(lambda column: derived.get(column, "").lower(), lambda field: field.name.lower())
     return matches
 
 
-def _strip_brackets(text: str) -> str:
-    return _OPTIONAL_SPACE.sub("", _BRACKETS.sub(" ", _fold(text)))
+def _fold_separators(text: str) -> str:
+    return _OPTIONAL_SPACE.sub("", _SEPARATORS.sub(" ", _fold(text)))
 
 
 def _are_own_names(schema: CollectionSchema, columns: Collection[str]) -> bool:
@@ -131,10 +147,14 @@ def describe_matches(
             if _fold(column) != _fold(field.name):
                 renamed.append(column)
         elif _fold(field.description) != _fold(record_column(column)):
-            note = f"the column {column} fills {field.name}, which was made for {field.description[len(_RECORD) :]}"
+            note = f"the column {column} fills {field.name}, which was made for {_read_record(field)}"
             notes.append(note if column == field.name or is_declared else warning(note, _FROM_ADVICE))
     if is_declared:
         return notes
+    for name, column in _find_withheld(schema, columns, matches).items():
+        if (unfilled := schema.field(name)) and _has_record(unfilled):
+            note = f"the column {column} does not fill {name}, which was made for {_read_record(unfilled)}"
+            notes.append(warning(f"{note}, so a replaced row loses its value", _FROM_ADVICE))
 
     def list_pairs(chosen: Collection[str]) -> str:
         return ", ".join(f"{column} → {name}" for column, name in names.items() if column in chosen)

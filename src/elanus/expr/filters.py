@@ -365,9 +365,12 @@ def template_key(templates: Mapping[str, object]) -> bytes:
 
     Binding rejects the values that MessagePack cannot encode, but only those that the filter uses.
     """
+    if not templates:
+        return b""
+    # msgspec's own sorting is quadratic for some orders, and sorting pairs holds the GIL many times as long as names.
+    ordered = {name: templates[name] for name in sorted(templates)}
     try:
-        # msgspec's own sorting is quadratic for some orders.
-        return msgspec.msgpack.encode(dict(sorted(templates.items())), enc_hook=_plain) if templates else b""
+        return msgspec.msgpack.encode(ordered, enc_hook=_plain)
     except (OverflowError, UnicodeEncodeError, FilterError):
         return pickle.dumps(dict(templates))
 

@@ -172,6 +172,11 @@ def test_quota_metrics_and_segment_info(rest: RestClient) -> None:
     assert (segment["numRows"], segment["state"], segment["level"], segment["vChannel"][-2:]) == (1, 4, 2, "v0")
 
 
+def test_a_huge_password_is_refused_for_its_length(rest: RestClient) -> None:
+    answer = rest.ask("users/update_password", userName="root", password="a" * 100_000, newPassword="secret-1")
+    assert "invalid password length: invalid parameter[100000 out of range" in answer["message"]
+
+
 def test_users_roles_and_grants(rest: RestClient) -> None:
     rest.data("users/create", userName="ada", password="secret-1")
     rest.data("users/update_password", userName="ada", password="secret-1", newPassword="secret-2")

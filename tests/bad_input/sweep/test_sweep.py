@@ -25,10 +25,23 @@ pytestmark = [
 
 SIZES_BYTES = (30_000, 400_000, 3_500_000, 15_000_000, 63_000_000)
 WAIT_CPU_S_MAX = 0.25
+KNOWN_WAIT_CPU_S_MAX = 2.0
+"""A longer wait fails even in `LONG_WAITS`."""
 LONG_WAITS = {
     **dict.fromkeys(
-        ("filter_like_plain-rest", "filter_like_wildcards-grpc", "filter_regex_plain-grpc"),
-        "one literal of 63 MB passes several library calls in a row, each of which holds the GIL for 0.1 s",
+        (
+            *("filter_like_plain-rest", "filter_like_wildcards-grpc", "filter_regex_plain-grpc", "filter_name-rest"),
+            *("filter_hexadecimal-rest", "filter_string-grpc", "filter_matched_terms-grpc", "filter_phrase-rest"),
+        ),
+        "one token of 63 MB passes several library calls in a row, each of which holds the GIL for 0.1 s or more",
+    ),
+    **dict.fromkeys(
+        ("filter_polygon-grpc", "parameters-grpc", "weights-grpc", "analyzer_options-grpc", "described_names-grpc"),
+        "tens of thousands of items or more take 0.3 to 0.4 s on a slow core",
+    ),
+    **dict.fromkeys(
+        ("analyzer_synonyms-rest", "description-grpc", "password-grpc", "job_id-rest"),
+        "63 MB are copied, which is slow in a virtual machine that returns free pages to its host",
     ),
     "collection_names-grpc": "a garbage collection traverses the list of millions of names",
 }
@@ -78,7 +91,7 @@ def test_a_request_takes_the_server_from_nobody(swept: SweptServer, name: str) -
             f"wait {found.longest_wait_s:4.2f} {found.memory_mib:4} MiB {found.outcome[:110]}"
         )
         print(line)
-        if is_broken or found.runs_on_s >= RUNS_ON_CPU_S_MAX:
+        if is_broken or found.runs_on_s >= RUNS_ON_CPU_S_MAX or wait_s > KNOWN_WAIT_CPU_S_MAX:
             faults.append(line)
         if wait_s > WAIT_CPU_S_MAX:
             long_waits.append(line)

@@ -3,7 +3,7 @@
 #   docker build -f deploy/Dockerfile -t elanus .    (--build-arg EXTRAS=… chooses other extras)
 #   docker run -p 19530:19530 -v elanus:/data elanus
 # It also takes Milvus's command, `milvus run standalone`, with its volume /var/lib/milvus.
-FROM python:3.12-slim AS build
+FROM python:3.14-slim AS build
 WORKDIR /source
 # The dependencies come first, in the versions that the tests use, so that a change of the source reuses their layer.
 # pip installs them for an empty package, which the real one then replaces.
@@ -22,7 +22,7 @@ COPY src src
 RUN /opt/elanus/bin/pip install --no-cache-dir --compile --no-deps . \
     && /opt/elanus/bin/python -m elanus.index.native --in-package
 
-FROM python:3.12-slim
+FROM python:3.14-slim
 # The user has no shell or home, and can write only the data directories and /cache (compiled kernels, cached objects).
 # The base image has no bytecode for the standard library either.
 # The health checks of Milvus's compose files run curl.
@@ -32,7 +32,7 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --uid 10001 --no-create-home --shell /usr/sbin/nologin elanus \
     && install --directory --owner=elanus --mode=0700 /data /var/lib/milvus /cache \
-    && python -m compileall -q -x '/(tests?|site-packages)/' /usr/local/lib/python3.12
+    && python -m compileall -q -x '/(tests?|site-packages)/' /usr/local/lib/python3.14
 COPY --from=build /opt/elanus /opt/elanus
 ENV PATH=/opt/elanus/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \

@@ -1,14 +1,13 @@
 #!/bin/sh
-# Check first-run setup in a minimal Debian chroot. Without Python, or without venv, `make` must say in one line what to
-# install and stop within a second. With git, make and python3-venv, `make demo` must work for a non-root user in a
-# directory whose name contains a space.
-# Needs root, debootstrap and the network; without root or debootstrap it reports a skip and exits 0. KEEP=1 keeps the
-# chroot for inspection.
+# Check first-run setup in a minimal Debian chroot. Without Python, with an older one, or without venv, `make` must say in
+# one line what to install and stop within a second. With make and Python, `make demo` must work for a non-root user in
+# a directory whose name contains a space.
+# Needs the network. Without root, debootstrap or micromamba it reports a skip and exits 0. KEEP=1 keeps the chroot.
 set -eu
 cd "$(dirname "$0")/.."
 
-if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null 2>&1; then
-    echo "check_bare_root: skipped: needs root and debootstrap"
+if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null 2>&1 || ! command -v micromamba >/dev/null 2>&1; then
+    echo "check_bare_root: skipped: needs root, debootstrap and micromamba"
     exit 0
 fi
 
@@ -63,11 +62,15 @@ one_line() { # arguments: what is missing, text that the message must contain
 
 export DEBIAN_FRONTEND=noninteractive
 inside "make help" >/dev/null || fail "make help needs more than make"
-one_line "no Python" "python3-venv"
+version=$(cat .python-version)
+one_line "no Python" "needs Python $version"
 chroot "$root" apt-get update -qq
 chroot "$root" apt-get install -y -qq --no-install-recommends python3 >/dev/null
-one_line "a Python without venv" "-venv"
-chroot "$root" apt-get install -y -qq --no-install-recommends python3-venv >/dev/null
+one_line "Debian's older Python" "needs Python $version"
+sh tools/install_python.sh "$root"
+mv "$root/usr/local/lib/python$version/ensurepip" "$root/ensurepip"
+one_line "a Python without venv" "cannot make virtual environments"
+mv "$root/ensurepip" "$root/usr/local/lib/python$version/ensurepip"
 shown=$(inside "make demo" 2>&1) || { printf '%s\n' "$shown" | tail -n 30; fail "make demo failed"; }
 case "$shown" in *"How to go on"*) ;; *) printf '%s\n' "$shown" | tail -n 30; fail "make demo ended early" ;; esac
 echo "check_bare_root: make demo works for a user who is not root"

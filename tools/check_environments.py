@@ -5,9 +5,6 @@ newest        tools/smoke.py, with the newest version of every dependency
 integrations  the programs in examples/integrations, with the newest versions of their libraries
 pipelines     the programs of docs/guides/pipelines.md, on local Ray and Spark; needs Java, the model hub, and
               Linux's `unshare` and `setpriv` with user namespaces
-
-The lower bounds have wheels only for the oldest supported Python. On a newer one, `lowest` takes the oldest versions
-that have a wheel, which needs uv.
 """
 
 from __future__ import annotations
@@ -66,10 +63,7 @@ def run(python: Path, program: Path, directory: Path, *arguments: str, is_isolat
 
 
 def lowest(directory: Path) -> None:
-    if PROJECT["requires-python"] == ">={}.{}".format(*sys.version_info):
-        arguments = [requirement.replace(">=", "==", 1) for requirement in feature_requirements()]
-    else:
-        arguments = ["--resolution=lowest-direct", "--only-binary=:all:", *feature_requirements()]
+    arguments = [requirement.replace(">=", "==", 1) for requirement in feature_requirements()]
     print(run(install(directory, *arguments), ROOT / "tools" / "smoke.py", directory))
 
 

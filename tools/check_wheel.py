@@ -1,13 +1,12 @@
-"""Build the wheel and use it as a user would: `python tools/check_wheel.py [--all]`.
+"""Build the wheel and use it as a user would: `python tools/check_wheel.py`.
 
 The wheel is installed alone into a fresh environment, once with the oldest and once with the newest supported pymilvus,
-and runs the demo and an embedded store. This uses the newest supported Python on the machine; `--all` uses each one.
+and runs the demo and an embedded store.
 """
 
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -18,7 +17,6 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 WHEEL_BYTES_MAX = 9 * 1024 * 1024
 """A little above the source and the sample data, so that a large file does not get in by accident."""
-VERSIONS = ("3.11", "3.12", "3.13", "3.14")
 COMPILED = "from elanus.base.jit import is_compiled; print(is_compiled())"
 EMBEDDED = "import elanus; client = elanus.connect('store'); print(client.list_collections()); client.close()"
 PYMILVUS = ("pymilvus==2.6.6", "pymilvus>=3")
@@ -30,21 +28,6 @@ def run(*command: str | Path, cwd: str) -> str:
     return subprocess.run(
         [str(word) for word in command], cwd=cwd, check=True, text=True, stdout=subprocess.PIPE
     ).stdout
-
-
-def interpreters() -> Iterator[tuple[str, str]]:
-    """Yield (version, path) of each supported Python that has venv, using this interpreter for its own version."""
-    own = f"{sys.version_info.major}.{sys.version_info.minor}"
-    for version in VERSIONS:
-        pyenv = sorted(Path.home().glob(f".pyenv/versions/{version}.*/bin/python"))
-        found = sys.executable if version == own else shutil.which(f"python{version}")
-        for candidate in (found, *pyenv):
-            if candidate is None:
-                continue
-            probe = subprocess.run([candidate, "-c", "import venv, ensurepip"], capture_output=True)
-            if probe.returncode == 0:
-                yield version, str(candidate)
-                break
 
 
 def build(directory: str) -> Path:
@@ -69,10 +52,10 @@ def build(directory: str) -> Path:
     return wheel
 
 
-def use(wheel: Path, interpreter: str) -> Iterator[str]:
+def use(wheel: Path) -> Iterator[str]:
     """Install into a fresh environment and run the demo with each client, yielding a line per run."""
     with tempfile.TemporaryDirectory() as directory:
-        run(interpreter, "-m", "venv", "env", cwd=directory)
+        run(sys.executable, "-m", "venv", "env", cwd=directory)
         scripts = Path(directory) / "env" / "bin"
         for requirement in PYMILVUS:
             run("sh", ROOT / "tools" / "install.sh", scripts / "python", wheel, requirement, cwd=directory)
@@ -91,11 +74,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         wheel = build(directory)
         sys.stdout.write(f"{wheel.name}: {wheel.stat().st_size} bytes\n")
-        found = list(interpreters())
-        for version, interpreter in found if sys.argv[1:] == ["--all"] else found[-1:]:
-            for output in use(wheel, interpreter):
-                sys.stdout.write(f"Python {version}, {output}\n")
-                sys.stdout.flush()
+        for output in use(wheel):
+            print(output, flush=True)
 
 
 if __name__ == "__main__":

@@ -1,25 +1,22 @@
 #!/bin/sh
-# Create .venv with the first suitable Python and install Elanus with the extras in $1; `.venv/.ready-$1` marks success.
+# Create .venv with the Python of .python-version and install Elanus with the extras in $1; `.venv/.ready-$1` marks success.
 # If something is missing, print one line that says what to install. Run by `make`; $PYTHON selects the interpreter.
 set -eu
 cd "$(dirname "$0")/.."
 
-# Print the interpreter's own "major.minor" if it is one we support, and fail otherwise.
-version_of() {
-    "$1" -c 'import sys; v = sys.version_info[:2]; print("%d.%d" % v); sys.exit(not (3, 11) <= v <= (3, 14))' 2>/dev/null
+version=$(cat .python-version)
+
+is_supported() {
+    [ "$("$1" -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null)" = "$version" ]
 }
 
-# Print the command that installs what is missing. $1: the version of a Python that lacks venv, or nothing.
+# Print how to install that Python with venv.
 install_line() {
-    if command -v apt-get >/dev/null 2>&1; then
-        if [ -n "$1" ]; then as_root "apt-get install -y python$1-venv"
-        else as_root "apt-get update && apt-get install -y python3-venv"; fi
-    elif command -v dnf >/dev/null 2>&1; then as_root "dnf install -y python3.12"
-    elif command -v zypper >/dev/null 2>&1; then as_root "zypper install -y python312"
-    elif command -v apk >/dev/null 2>&1; then as_root "apk add python3"
-    elif command -v pacman >/dev/null 2>&1; then as_root "pacman -S --noconfirm python"
-    elif command -v brew >/dev/null 2>&1; then echo "brew install python@3.13"
-    else echo "(get Python 3.11 to 3.14 from https://www.python.org/downloads/)"
+    if apt-cache show "python$version-venv" >/dev/null 2>&1; then
+        as_root "apt-get install -y python$version-venv"
+    elif command -v dnf >/dev/null 2>&1; then as_root "dnf install -y python$version"
+    elif command -v brew >/dev/null 2>&1; then echo "brew install python@$version"
+    else echo "uv python install $version, or see https://www.python.org/downloads/"
     fi
 }
 
@@ -37,29 +34,28 @@ lock_has_wheels() {
 
 without_venv=
 chosen=
-for candidate in ${PYTHON:+"$PYTHON"} python3 python3.14 python3.13 python3.12 python3.11; do
-    version=$(version_of "$candidate") || { [ "$candidate" = "${PYTHON:-}" ] && break; continue; }
+for candidate in "${PYTHON:-python3}" "${PYTHON:-python$version}"; do
+    is_supported "$candidate" || continue
     if "$candidate" -c 'import venv, ensurepip' 2>/dev/null; then
         chosen=$candidate
         break
     fi
-    without_venv=${without_venv:-$version}
-    [ "$candidate" = "${PYTHON:-}" ] && break
+    without_venv=yes
 done
 
 if [ -z "$chosen" ]; then
-    if [ -n "${PYTHON:-}" ] && [ -z "$without_venv" ]; then
-        echo "PYTHON=$PYTHON is not a Python from 3.11 to 3.14; leave PYTHON out, or install one: $(install_line '')" >&2
-    elif [ -n "$without_venv" ]; then
-        echo "Python $without_venv cannot make virtual environments; install what is missing: $(install_line "$without_venv")" >&2
+    if [ -n "$without_venv" ]; then
+        echo "Python $version cannot make virtual environments; install what is missing: $(install_line)" >&2
+    elif [ -n "${PYTHON:-}" ]; then
+        echo "PYTHON=$PYTHON is not Python $version; leave PYTHON out, or install that: $(install_line)" >&2
     else
-        echo "Elanus needs Python 3.11 to 3.14; install it: $(install_line '')" >&2
+        echo "Elanus needs Python $version; install it: $(install_line)" >&2
     fi
     exit 1
 fi
 
-if ! version_of .venv/bin/python >/dev/null; then
-    echo "Making .venv with Python $(version_of "$chosen")"
+if ! is_supported .venv/bin/python; then
+    echo "Making .venv with Python $version"
     rm -rf .venv
     "$chosen" -m venv .venv
 fi

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 mkdir -p "$1"
 target=$(cd "$1" && pwd)
 windows=$target/windows
-version=3.12
+version=$(cat .python-version)
 
 for tool in wine wineserver ld micromamba; do
     command -v "$tool" >/dev/null 2>&1 || {

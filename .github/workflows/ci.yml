@@ -21,22 +21,21 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - run: make check
 
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"]
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: make test test-rest PYTHON=python
 
   portable:
@@ -46,14 +45,13 @@ jobs:
       fail-fast: false
       matrix:
         os: [windows-2022, macos-15, ubuntu-24.04-arm]
-        python: ["3.11", "3.14"]
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: python -m pip install --constraint requirements-dev.lock . pytest hypothesis psutil
       - run: python tools/test_platform.py
 
@@ -69,7 +67,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: make demo PYTHON=python
 
   wine:
@@ -81,6 +79,9 @@ jobs:
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends wine wine64 binutils
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - run: make test-windows
 
   environments:
@@ -90,6 +91,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - run: make --keep-going test-wheels test-versions test-integrations
 
   # The cluster tests need root: they install etcd and Ceph and create network namespaces.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -16,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from bench.indexes.workload import CORES, RECALL_MIN, Search, Workload, time_build
-from bench.support.environment import import_from, virtual_environment
+from bench.support.environment import conda_environment, import_from, virtual_environment
 from bench.support.results import print_row, print_table
 from bench.support.workload import K
 
@@ -121,10 +120,8 @@ def _print_pair(workload: Workload, pair: list[Setting]) -> None:
 
 
 def _compare_diskann(workload: Workload) -> None:
-    if sys.version_info >= (3, 12):
-        print_row("Microsoft's diskannpy", "needs Python 3.11", "", "", "")
-        return
-    python = virtual_environment("diskannpy", "diskannpy==0.7.0") / "bin/python"
+    older = conda_environment("python3.11", "python=3.11") / "bin/python"  # diskannpy has no wheels for a later one.
+    python = virtual_environment("diskannpy", "diskannpy==0.7.0", python=str(older)) / "bin/python"
     built = workload.build("DISKANN", {})
 
     def find_setting(name: str, build_s: float, prepare: Callable[[int], Search]) -> Setting:

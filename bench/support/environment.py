@@ -45,10 +45,10 @@ def require(*names: str) -> None:
         raise SystemExit(f"bench: needs {', '.join(missing)}: {INSTALL}")
 
 
-def virtual_environment(name: str, *requirements: str) -> Path:
+def virtual_environment(name: str, *requirements: str, python: str = sys.executable) -> Path:
     """Return the directory of a virtual environment with `requirements`, creating it if needed."""
     directory = CACHE / f"venv-{name}"
-    make = (sys.executable, "-m", "venv", "--clear", str(directory))
+    make = (python, "-m", "venv", "--clear", str(directory))
     pip = (str(directory / "bin/python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
     return _installed(directory, requirements, make, (*pip, *requirements))
 

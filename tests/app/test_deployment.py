@@ -111,16 +111,21 @@ def project() -> Any:
     return tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 
 
-@pytest.mark.parametrize("python", ["3.11", "3.13", "3.14"])
 @pytest.mark.parametrize(("name", "first_without_wheel"), [("numba", "0.63.0"), ("bcrypt", "5.1.0")])
-def test_intel_macs_get_only_releases_with_wheels(python: str, name: str, first_without_wheel: str) -> None:
+def test_intel_macs_get_only_releases_with_wheels(name: str, first_without_wheel: str) -> None:
     def is_admitted(machine: str) -> bool:
-        environment = {"sys_platform": "darwin", "platform_machine": machine, "python_version": python}
+        environment = {"sys_platform": "darwin", "platform_machine": machine}
         named = [one for one in map(Requirement, project()["dependencies"]) if one.name == name]
         active = [one for one in named if one.marker is None or one.marker.evaluate(environment)]
         return bool(active) and all(first_without_wheel in one.specifier for one in active)
 
     assert is_admitted("arm64") and not is_admitted("x86_64")
+
+
+def test_the_package_and_the_image_have_the_python_of_the_tests() -> None:
+    version = (ROOT / ".python-version").read_text().strip()
+    assert project()["requires-python"] == f">={version}"
+    assert set(re.findall(r"python:?(3\.\d+)", (DEPLOY / "Dockerfile").read_text())) == {version}
 
 
 def workflow_job(name: str) -> Any:

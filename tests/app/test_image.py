@@ -1,6 +1,6 @@
 """buildah builds `deploy/Dockerfile`, and runs its server in a chroot with a network of its own.
 
-No registry is needed: a minimal Debian with its Python stands in for the base image.
+No registry is needed: a minimal Debian with conda-forge's Python stands in for the base image.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ assert KERNEL.request() and TEXT_KERNEL.request()
 def create_base(buildah: list[str], directory: Path) -> None:
     """Store a stand-in under the base image's name. Its pip has this machine's index and certificate authorities."""
     (name,) = set(re.findall(r"^FROM (\S+)", DOCKERFILE.read_text(), re.M))
-    packages = "--include=python3-venv,python-is-python3,ca-certificates,passwd"
-    run_program(
-        "mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io", packages, "bookworm", directory / "base.tar"
-    )
+    options = "--variant=apt", "--dpkgopt=force-unsafe-io", "--include=ca-certificates,passwd"
+    run_program("mmdebstrap", *options, "bookworm", directory / "base.tar")
+    run_program("sh", ROOT / "tools/install_python.sh", directory / "python")
     base = run_program(*buildah, "from", "scratch")
     run_program(*buildah, "add", base, directory / "base.tar", "/")
+    run_program(*buildah, "copy", base, directory / "python", "/")
     authorities = Path(ssl.get_default_verify_paths().cafile).resolve()
     run_program(*buildah, "copy", base, authorities, "/etc/host-ca.crt")
-    variables = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "PIP_CERT": "/etc/host-ca.crt"}
+    variables = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "PIP_CERT": "/etc/host-ca.crt"}
     variables |= {key: os.environ[key] for key in ("PIP_INDEX_URL", "PIP_DEFAULT_TIMEOUT") if key in os.environ}
     run_program(*buildah, "config", *(f"--env={key}={value}" for key, value in variables.items()), base)
     run_program(*buildah, "commit", "--rm", base, f"docker.io/library/{name}")
@@ -58,8 +58,8 @@ def buildah(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
     """Yield the command for a private storage that has the image, as the container `CONTAINER`."""
     for program, package in (("buildah", "buildah"), ("mmdebstrap", "mmdebstrap"), ("ip", "iproute2")):
         require_program(program, package)
-    if os.geteuid():
-        pytest.skip("needs root")
+    if os.geteuid() or not shutil.which("micromamba"):
+        pytest.skip("needs root and micromamba")
     directory = tmp_path_factory.mktemp("image")
     command = ["env", "BUILDAH_ISOLATION=chroot", "BUILDAH_FORMAT=docker", "buildah", "--storage-driver=vfs"]
     command += [f"--root={directory}/storage", f"--runroot={directory}/run"]

@@ -27,14 +27,15 @@ disk() {
     mmdebstrap --quiet --variant=apt --dpkgopt=force-unsafe-io \
         --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
         --include=linux-image-cloud-amd64,containerd,runc,containernetworking-plugins,ipvsadm,iptables,conntrack \
-        --include=iproute2,kmod,procps,mount,dropbear-bin,dnsmasq-base,python3,tzdata \
+        --include=iproute2,kmod,procps,mount,dropbear-bin,dnsmasq-base,tzdata \
         bookworm "$root"
     cp "$root"/boot/vmlinuz-* "$target/vmlinuz"
     cp "$root"/boot/initrd.img-* "$target/initrd"
     cp "$target"/tools/bin/{kubelet,kube-proxy,traefik} "$root/usr/local/bin/"
     # Containers get Python and the dependencies from the guest's /usr; `image.py` says why.
-    "$checkout/.venv/bin/uv" pip install --quiet --python /usr/bin/python3 --link-mode copy --compile-bytecode \
-        --target "$root/usr/local/lib/python3.11/dist-packages" \
+    sh "$checkout/tools/install_python.sh" "$root"
+    "$root/usr/local/bin/python3" -m compileall -qf -x /test/ "$root/usr/local/lib/python$(cat "$checkout/.python-version")"
+    "$checkout/.venv/bin/uv" pip install --quiet --python "$root/usr/local/bin/python3" --link-mode copy --compile-bytecode \
         --constraints "$checkout/requirements-dev.lock" --requirements "$checkout/pyproject.toml" --extra cluster
     install -D -m 600 "$target/key.pub" "$root/root/.ssh/authorized_keys"
     install -m 755 "$checkout/tests/kubernetes/guest_init.sh" "$root/guest-init"

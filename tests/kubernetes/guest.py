@@ -207,7 +207,7 @@ def _kept() -> Kubernetes | None:
     try:
         ports = json.loads(PORTS_FILE.read_text())
         run("kubectl", "get", "--raw", "/readyz")
-    except (CommandError, FileNotFoundError):
+    except CommandError, FileNotFoundError:
         return None
     return Kubernetes(ports)
 

@@ -13,6 +13,8 @@ import json
 import re
 import shutil
 import subprocess
+import sys
+import sysconfig
 import tarfile
 import tomllib
 from collections.abc import Mapping
@@ -22,8 +24,8 @@ from typing import Any
 from tests.support.certificates import Authority
 
 ROOT = Path(__file__).resolve().parents[2]
-PYTHON = "/usr/bin/python3"
-"""Debian 12's, on the host and in the guest."""
+GUEST_PYTHON = Path("/usr/local/bin/python3")
+"""It has the version of this interpreter, so their bytecode is the same."""
 PAUSE = "#include <unistd.h>\nint main(void) { for (;;) pause(); }"
 
 
@@ -43,10 +45,12 @@ def dockerfile_config() -> dict[str, Any]:
 def install_elanus(root: Path, package: Path) -> None:
     """Create a root file system with `package` installed, and compiled, in the virtual environment /opt/elanus."""
     environment = root / "opt/elanus"
-    subprocess.run([PYTHON, "-m", "venv", "--without-pip", "--system-site-packages", environment], check=True)
-    (packages,) = environment.glob("lib/*/site-packages")
+    (environment / "bin").mkdir(parents=True)
+    (environment / "bin/python").symlink_to(GUEST_PYTHON)
+    (environment / "pyvenv.cfg").write_text(f"home = {GUEST_PYTHON.parent}\ninclude-system-site-packages = true\n")
+    packages = environment / f"lib/python{sysconfig.get_python_version()}/site-packages"
     shutil.copytree(package, packages / "elanus", ignore=shutil.ignore_patterns("__pycache__", "testing"))
-    subprocess.run([PYTHON, "-m", "compileall", "-q", "-s", root, "-p", "/", packages], check=True)
+    subprocess.run([sys.executable, "-m", "compileall", "-q", "-s", root, "-p", "/", packages], check=True)
     module, function = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]["elanus"].split(":")
     script = environment / "bin/elanus"
     script.write_text(f"#!/opt/elanus/bin/python\nfrom {module} import {function}\n{function}()\n")

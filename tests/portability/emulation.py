@@ -13,6 +13,8 @@ import zlib
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 from tests.support.programs import require_program, run_program
 from tests.support.releases import ROOT
 from tests.support.services import SERVICES
@@ -33,16 +35,19 @@ WITHOUT_AVX = Cpu("x86_64", "Nehalem", ("portable",))
 
 
 def install_arm_python(root: Path) -> None:
-    """Unpack Debian's Python for Arm, and put the dependencies into `root`/packages, unless that is done."""
+    """Unpack a Python for Arm, and put the dependencies into `root`/packages, unless that is done."""
     if (root / "complete").exists():
         return
     require_program("mmdebstrap", "mmdebstrap")
+    if not shutil.which("micromamba"):
+        pytest.skip("needs micromamba")
     shutil.rmtree(root, ignore_errors=True)
-    packages = "--include=python3.11,libstdc++6"
+    packages = "--include=libstdc++6,zlib1g"
     run_program("mmdebstrap", "--variant=extract", "--architectures=arm64", packages, "bookworm", root)
+    run_program("sh", ROOT / "tools/install_python.sh", root, "linux-aarch64")
     run_program(
         *(Path(sys.executable).with_name("uv"), "pip", "install", "--python", sys.executable, "--compile-bytecode"),
-        *("--target", root / "packages", "--python-platform", "aarch64-manylinux_2_36", "--python-version", "3.11"),
+        *("--target", root / "packages", "--python-platform", "aarch64-manylinux_2_36"),
         *("--only-binary", ":all:", "--constraints", LOCK, "--requirements", "pyproject.toml"),
         *("pytest", "hypothesis", "psutil"),
     )
@@ -57,7 +62,7 @@ def create_interpreter(cpu: Cpu) -> Path:
     script, root = directory / "python", directory / "root"
     if cpu is ARM:
         install_arm_python(root)
-        home, packages, program = root / "usr", root / "packages", ["-L", root, root / "usr/bin/python3.11"]
+        home, packages, program = root / "usr/local", root / "packages", ["-L", root, root / "usr/local/bin/python3"]
     else:
         home, packages, program = sys.base_prefix, sysconfig.get_path("purelib"), [sys.executable]
     command = ["env", "-u", "NUMBA_CACHE_DIR", "-u", "PYTHONDONTWRITEBYTECODE", f"XDG_CACHE_HOME={directory}/cache"]

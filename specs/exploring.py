@@ -8,15 +8,13 @@ import sys
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import fields
-from typing import Any, TypeVar
+from typing import Any
 
-State = TypeVar("State", bound=Hashable)
-Bounds = TypeVar("Bounds")
 Found = tuple[int, str, list[str]]
 """(states visited, the violation or 'limit' or '', the steps that led there)"""
 
 
-def search(
+def search[State: Hashable](
     start: State,
     steps: Callable[[State], Iterable[tuple[str, State]]],
     broken: Callable[[State], str],
@@ -35,7 +33,7 @@ def search(
             gc.enable()
 
 
-def _search(
+def _search[State: Hashable](
     start: State,
     steps: Callable[[State], Iterable[tuple[str, State]]],
     broken: Callable[[State], str],
@@ -58,7 +56,7 @@ def _search(
     return visited, "", []
 
 
-def _path(came: dict[State, tuple[str, State] | None], state: State) -> list[str]:
+def _path[State: Hashable](came: dict[State, tuple[str, State] | None], state: State) -> list[str]:
     labels = []
     while (step := came[state]) is not None:
         labels.append(step[0])
@@ -66,7 +64,7 @@ def _path(came: dict[State, tuple[str, State] | None], state: State) -> list[str
     return labels[::-1]
 
 
-def first_broken(explore: Callable[[Bounds], Found], smallest: Iterable[Bounds]) -> Found:
+def first_broken[Bounds](explore: Callable[[Bounds], Found], smallest: Iterable[Bounds]) -> Found:
     """Return the result for the first bounds that show a violation, or for the last bounds."""
     for bounds in smallest:
         found = explore(bounds)
@@ -75,7 +73,7 @@ def first_broken(explore: Callable[[Bounds], Found], smallest: Iterable[Bounds])
     return found
 
 
-def report(
+def report[Bounds](
     rules: Any, breaks: Callable[[str], Found], holds: Callable[[Bounds], Found], wide: Iterable[Bounds]
 ) -> None:
     """Print a counterexample for each omitted rule, then check all rules together."""

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from mmap import ACCESS_READ, mmap
 from tempfile import TemporaryFile
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -22,7 +22,6 @@ from elanus.index.vectors import Vectors
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
-T = TypeVar("T")
 Search = Callable[[np.ndarray], np.ndarray]
 """From one query (1, dim) to its rows (1, k)."""
 
@@ -113,7 +112,7 @@ def _time_queries_us(search: Search, queries: np.ndarray) -> float:
     return 1e6 * (read_cpu_s() - start_s) / len(queries)
 
 
-def time_build(build: Callable[[], T]) -> tuple[T, float]:
+def time_build[T](build: Callable[[], T]) -> tuple[T, float]:
     """Return what a build on all cores makes, and its CPU seconds."""
     start_s = time.process_time()
     with threads_set(CORES):

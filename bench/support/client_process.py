@@ -14,15 +14,13 @@ from multiprocessing.connection import Connection
 from multiprocessing.synchronize import Barrier
 from pathlib import Path
 from types import TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from bench.support.server_process import Server, ServerDied, die_with_parent
 from bench.systems import client
 
 ALIVE_POLL_S = 1.0
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _spawn = multiprocessing.get_context("spawn")
 
@@ -69,7 +67,7 @@ class ClientProcess:
         self._process.join()
         self._orders.close()
 
-    def begin(self, function: Callable[P, Any], *args: P.args, **_none: P.kwargs) -> None:
+    def begin[**P](self, function: Callable[P, Any], *args: P.args, **_none: P.kwargs) -> None:
         """Start `function` in the client process."""
         self._orders.send((function, args))
 
@@ -88,7 +86,7 @@ class ClientProcess:
             raise ClientFailed(value)
         return value
 
-    def run(self, server: Server | None, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run[**P, T](self, server: Server | None, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run `function` in the client process and return its value."""
         self.begin(function, *args, **kwargs)
         value: T = self.result(server)
@@ -119,7 +117,7 @@ class Crowd:
             asker.begin(client.search_for, ask, queries_file, position * 100, span_s, clients)
         try:
             return sum(asker.result(server) for asker in askers)
-        except (ClientFailed, ServerDied):
+        except ClientFailed, ServerDied:
             # Some may still be waiting for a response, so the next server gets new ones.
             self._stack.close()
             self._start()

@@ -25,7 +25,7 @@ def create_cgroup(bytes_max: int) -> Path | None:
         try:
             group.mkdir()
             set_limit(group, bytes_max)
-        except (OSError, StopIteration):
+        except OSError, StopIteration:
             if group.is_dir():
                 group.rmdir()
             continue

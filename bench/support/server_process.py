@@ -76,7 +76,7 @@ def _pss_bytes(pid: int, kind: str = "Pss") -> int:
     """Return a process's proportional set size, or one kind of it; 0 if the process is gone."""
     try:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
     for line in text.splitlines():
         if line.startswith(f"{kind}:"):
@@ -88,7 +88,7 @@ def resident(pid: int | None = None) -> dict[str, int]:
     """Return VmRSS and its parts in bytes, by default for this process; nothing if the process is gone."""
     try:
         lines = Path(f"/proc/{pid or 'self'}/status").read_text().splitlines()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return {}
     return {line.split(":")[0]: int(line.split()[1]) * 1024 for line in lines if line.startswith(("VmRSS", "Rss"))}
 

@@ -99,7 +99,7 @@ class Weaviate:
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self._port}/v1/.well-known/ready", timeout=5) as response:
                 return bool(response.status == 200)
-        except (urllib.error.URLError, ConnectionError, TimeoutError):
+        except urllib.error.URLError, ConnectionError, TimeoutError:
             return False
 
     def create(self, dim: int) -> None:

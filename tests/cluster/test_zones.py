@@ -102,7 +102,7 @@ def post(address: str, route: str, **body: Any) -> Any:
         try:
             connection.request("POST", f"/v2/vectordb/entities/{route}", json.dumps({"collectionName": "c", **body}))
             response = json.load(connection.getresponse())
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return None
     return None if response["code"] else response["data"]
 

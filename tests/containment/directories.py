@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -23,8 +23,6 @@ from elanus.nodes.protocols.contracts import Frontend
 from elanus.objects.posix import open_posix
 from elanus.testing.client import Client, rows
 from tests.containment.stores import ROW_COUNT
-
-T = TypeVar("T")
 
 C_IDS = [*range(1, ROW_COUNT), 5000]
 OTHER_IDS = [1, 2]
@@ -50,7 +48,7 @@ class Served:
         return head
 
 
-def serve(directory: Path, steps: Callable[[Served], Awaitable[T]], **storage: Any) -> T:
+def serve[T](directory: Path, steps: Callable[[Served], Awaitable[T]], **storage: Any) -> T:
     """Start a server on the directory, take the steps and stop it cleanly."""
     settings = Settings(
         server=ServerSettings(host="127.0.0.1", port=0, metrics_port=-1),

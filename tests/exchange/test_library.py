@@ -91,7 +91,7 @@ def make_table(rows: list[dict[str, Any]], form: int) -> tuple[Any, list[dict[st
             table = pa.Table.from_pandas(pd.DataFrame(rows), preserve_index=False)
             table = table if form == 2 else pl.from_arrow(table)
             return table, pa.table(table).to_pylist()
-    except (pa.ArrowException, OverflowError, UnicodeError, TypeError, ValueError):
+    except pa.ArrowException, OverflowError, UnicodeError, TypeError, ValueError:
         return rows, rows
     return rows, rows
 

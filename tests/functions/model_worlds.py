@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import SystemClock, real_runtime
@@ -14,8 +14,6 @@ from elanus.functions.providers.models import Models
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from tests.support.model_servers import DIMENSION, KEY
-
-T = TypeVar("T")
 
 VECTOR = FieldSchema(101, "vector", DataType.FLOAT_VECTOR, type_params={"dim": str(DIMENSION)})
 
@@ -34,7 +32,7 @@ class HurriedClock(SystemClock):
         await asyncio.sleep(0)
 
 
-def with_models(
+def with_models[T](
     work: Callable[[Models], Awaitable[T]], *origins: str, environment: dict[str, str] | None = None, **limits: Any
 ) -> tuple[T, float]:
     """Run `work` and return its result and the seconds slept."""

@@ -8,9 +8,8 @@ from __future__ import annotations
 import json
 import random
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 Field = dict[str, Any]
 """A field as REST describes it in `collections/create`."""
 
@@ -81,13 +80,13 @@ class Values:
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
 
-    def one(self, choices: Sequence[T]) -> T:
+    def one[T](self, choices: Sequence[T]) -> T:
         return self.random.choice(choices)
 
     def rng(self, share: float) -> bool:
         return self.random.random() < share
 
-    def some(self, choices: Sequence[T], most: int = 3) -> list[T]:
+    def some[T](self, choices: Sequence[T], most: int = 3) -> list[T]:
         return self.random.sample(choices, self.random.randint(0, min(most, len(choices))))
 
     def extreme(self, like: Any) -> Any:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import pytest
 from hypothesis import given, settings
@@ -29,11 +29,10 @@ from elanus.meta.state import State
 from elanus.meta.store import Delete, Item, Put, WatchBatch
 from tests.meta.meta_worlds import Harness, play
 
-T = TypeVar("T")
 WRITER = Path(__file__).with_name("counting_writer.py")
 
 
-def run(scenario: Callable[[Runtime], Awaitable[T]]) -> T:
+def run[T](scenario: Callable[[Runtime], Awaitable[T]]) -> T:
     async def main() -> T:
         runtime = real_runtime(lambda name, error: None)
         try:

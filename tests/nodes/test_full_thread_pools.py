@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 import pytest
@@ -28,8 +28,6 @@ from elanus.wal.object_store.log import ObjectLog
 from elanus.wal.records import encode_record
 from tests.nodes.node_calls import Client, refused, rows, run
 
-T = TypeVar("T")
-
 
 class BusyCompute(InlineCompute):
     """Rejects every other disk call, starting with the first."""
@@ -38,7 +36,7 @@ class BusyCompute(InlineCompute):
         super().__init__(0)
         self._has_refused = False
 
-    async def run_io(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_io[T](self, function: Callable[..., T], *arguments: Any) -> T:
         self._has_refused = not self._has_refused
         if self._has_refused:
             raise OverloadedError("disk: too many calls wait")

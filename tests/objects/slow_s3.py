@@ -88,7 +88,7 @@ class _Handler(BaseHTTPRequestHandler):
     def handle_one_request(self) -> None:
         try:
             super().handle_one_request()
-        except (Cut, OSError):
+        except Cut, OSError:
             self.close_connection = True
 
     def parse_request(self) -> bool:

@@ -169,7 +169,7 @@ def test_disabled_rule_is_detected(kind: type[FileCache]) -> None:
             store = run(lambda runtime: bounded(world(runtime, seed, kind, LIMIT // FILES)), seed)
             assert store.most <= LIMIT
             run(lambda runtime: bounded(world(runtime, seed, kind, LIMIT)), seed)
-        except (AssertionError, Deadlock, TimeoutError, KeyError):
+        except AssertionError, Deadlock, TimeoutError, KeyError:
             return True
         return False
 

@@ -25,7 +25,7 @@ class Authority:
             pytest.skip("needs openssl")
         self._directory = directory
         self.certificate, self._key = directory / f"{name}.pem", directory / f"{name}.key"
-        identity = ("-subj", f"/CN={name}", "-addext", "keyUsage=critical,keyCertSign")  # Python 3.13 requires a usage.
+        identity = ("-subj", f"/CN={name}", "-addext", "keyUsage=critical,keyCertSign")  # Python requires a usage.
         self._openssl("req", "-x509", *_KEY, "-keyout", self._key, "-out", self.certificate, *identity)
 
     def issue(self, name: str, subject: str = "/CN=localhost", days: int = 365) -> Pair:

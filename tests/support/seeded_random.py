@@ -7,18 +7,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from hypothesis import strategies as st
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 NUMBERS_MAX: Final = 1 << 24
 """Hypothesis draws uniformly up to this size; in larger ranges it favours small values."""
 
 
-def short_lists(values: Sequence[T], size_min: int, size_max: int) -> st.SearchStrategy[list[T]]:
+def short_lists[T](values: Sequence[T], size_min: int, size_max: int) -> st.SearchStrategy[list[T]]:
     """Draw lists of `values`, with uniformly distributed length."""
     sizes = range(size_min, size_max + 1)
 
@@ -29,7 +26,7 @@ def short_lists(values: Sequence[T], size_min: int, size_max: int) -> st.SearchS
     return _numbers(len(sizes) * len(values) ** size_max).map(list_of)
 
 
-def choices(values: Mapping[K, Sequence[Any]]) -> st.SearchStrategy[dict[K, Any]]:
+def choices[K](values: Mapping[K, Sequence[Any]]) -> st.SearchStrategy[dict[K, Any]]:
     """Draw one value for each name."""
 
     def chosen(number: int) -> dict[K, Any]:

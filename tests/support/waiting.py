@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 WAIT_S_MAX = 240.0
 """Only ends a test that would hang. It is no bound on speed, so a busy machine fails no test."""
 PAUSE_S = 0.05
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T],
     what: str | Callable[[], object] = "a condition",
     *,

@@ -57,14 +57,14 @@ class World:
         before = {position for position in self.acked if position.term < term}
         try:
             writer = await log.open(PCHANNEL, term, replay_from, confirm)
-        except (FencedError, StorageError):
+        except FencedError, StorageError:
             return
         assert not (writer.report.hole or writer.report.lacks_open), "a false alarm of loss"
         # The replay must include everything that lower terms acknowledge, whether before or after now.
         before |= {position for position in self.acked if position.term < term}
         try:
             replayed = await everything(log, replay_from)
-        except (StorageError, TruncatedError):
+        except StorageError, TruncatedError:
             return
         for position, record in replayed:
             self.read(position, record)
@@ -153,6 +153,6 @@ def violates_guarantee(connect: Callable[[], Connect], seeds: Iterable[int] = ra
     for seed in seeds:
         try:
             play(seed, connect())
-        except (AssertionError, CorruptedError):
+        except AssertionError, CorruptedError:
             return True
     return False

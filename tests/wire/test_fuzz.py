@@ -22,7 +22,7 @@ from tests.wire.wire_columns import python_values
 def try_decode(name: str, raw: bytes) -> None:
     try:
         CALLS[name].decode(raw, "")
-    except (ElanusError, DecodeError):
+    except ElanusError, DecodeError:
         return
 
 
@@ -121,7 +121,7 @@ def test_damaged_queries(data: st.DataObject) -> None:
     try:
         found, _ = decode_data.placeholders(bytes(raw), data.draw(st.sampled_from([0, decode_data.SCANNED_BYTES_MIN])))
         assert found.ndim in (1, 2)
-    except (ElanusError, DecodeError):
+    except ElanusError, DecodeError:
         return
 
 

@@ -122,7 +122,7 @@ def _format_instant(value: Any) -> str | None:
     try:
         instant = datetime.fromisoformat(value)
         return None if instant.tzinfo is None else instant.astimezone(UTC).isoformat()
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return None
 
 

@@ -7,15 +7,12 @@ Each repetition costs a round trip to the object store, so a reader names all ra
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 import numpy.typing as npt
 
 from elanus.base.errors import Action, ElanusError
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class CacheMissError(ElanusError):
@@ -65,7 +62,7 @@ class FileBlocks(Protocol):
         ...
 
 
-def map_gathering_misses(function: Callable[[T], R], items: Iterable[T]) -> list[R]:
+def map_gathering_misses[T, R](function: Callable[[T], R], items: Iterable[T]) -> list[R]:
     """Return the result for each item. After a miss, try the other items too, and raise one error for all."""
     results = []
     misses = None

@@ -7,12 +7,10 @@ arithmetic release the GIL and need no chunking.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, AnyStr, Final, TypeVar
+from typing import Any, AnyStr, Final
 
 import numpy as np
 import numpy.typing as npt
-
-T = TypeVar("T")
 
 REPEATED_ENTRIES: Final = 1 << 15
 """Output entries written per chunk. The repeats of a single value are never split."""
@@ -76,7 +74,7 @@ def join_buffers(parts: Sequence[memoryview]) -> memoryview:
     return np.concatenate([np.frombuffer(part, np.uint8) for part in parts]).data.toreadonly()
 
 
-def weigh_marks(text: AnyStr, weights: Mapping[AnyStr, int]) -> int:
+def weigh_marks[AnyStr: (bytes, str)](text: AnyStr, weights: Mapping[AnyStr, int]) -> int:
     """Return the total weight of the single characters or bytes in `text` that have one."""
     total = 0
     for start in range(0, len(text), COUNTED_CHARACTERS):
@@ -85,7 +83,7 @@ def weigh_marks(text: AnyStr, weights: Mapping[AnyStr, int]) -> int:
     return total
 
 
-def split_list(values: Sequence[T]) -> Iterator[Sequence[T]]:
+def split_list[T](values: Sequence[T]) -> Iterator[Sequence[T]]:
     """Yield consecutive slices of a sequence, each short enough for one call that holds the GIL."""
     for start in range(0, len(values), LISTED_VALUES):
         yield values[start : start + LISTED_VALUES]

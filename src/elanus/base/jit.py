@@ -26,16 +26,13 @@ from importlib.util import find_spec
 from pathlib import Path
 from subprocess import PIPE
 from types import FunctionType
-from typing import Any, Final, Generic, NamedTuple, ParamSpec, TypeVar
+from typing import Any, Final, NamedTuple
 
 from elanus.base.compat import AssignableAliases
 from elanus.base.errors import UnavailableError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
 from elanus.base.runtime.thread_pools import BACKGROUND_NICENESS
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 CACHE_DIRECTORY: Final = "kernels"
 FAST_MATH: Final = frozenset({"nsz", "nnan", "ninf", "reassoc", "contract", "arcp"})
@@ -116,7 +113,7 @@ def _cached_source(directory: str, file: str) -> str:
     return str(cached)
 
 
-class KernelHelper(Generic[P, R]):
+class KernelHelper[**P, R]:
     """A compiled helper function that only kernels call."""
 
     def __init__(self, body: Callable[P, R]) -> None:
@@ -149,7 +146,7 @@ class KernelHelper(Generic[P, R]):
         return self._body(*args, **kwargs)
 
 
-class Kernel(KernelHelper[P, R]):
+class Kernel[**P, R](KernelHelper[P, R]):
     """A JIT-compiled function with positional arguments. `reference` is its equivalent NumPy fallback."""
 
     def __init__(self, body: Callable[P, R], reference: Callable[P, R]) -> None:
@@ -272,12 +269,12 @@ def compile_for_others() -> None:
         mark.touch()
 
 
-def part(body: Callable[P, R]) -> KernelHelper[P, R]:
+def part[**P, R](body: Callable[P, R]) -> KernelHelper[P, R]:
     """Decorate a helper function that only kernels call."""
     return KernelHelper(body)
 
 
-def kernel(reference: Callable[P, R]) -> Callable[[Callable[P, R]], Kernel[P, R]]:
+def kernel[**P, R](reference: Callable[P, R]) -> Callable[[Callable[P, R]], Kernel[P, R]]:
     """Decorate a loop as a `Kernel` with the NumPy fallback `reference`."""
     return lambda body: Kernel(body, reference)
 

@@ -6,15 +6,11 @@ import sys
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from elanus.base.process.memory_budget import Consumer, MemoryBudget
 
-K = TypeVar("K")
-V = TypeVar("V")
 
-
-class LruCache(Generic[K, V]):
+class LruCache[K, V]:
     """A mapping that evicts its least recently used entries to stay within `entries_max` and `bytes_max`.
 
     With a `budget`, its bytes count as `Consumer.CACHES` and are evicted under memory pressure. The budget then holds

@@ -6,14 +6,12 @@ import warnings
 from collections.abc import Callable, Mapping
 from functools import wraps
 from inspect import Parameter, getattr_static, iscoroutinefunction, isfunction, signature
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from pymilvus.exceptions import ParamError
 
 from elanus.client.signatures import QueryOptions, SearchOptions, UpsertOptions
 from elanus.model.limiting_words import Limit, advise, find_limit, is_empty
-
-C = TypeVar("C", bound=type)
 
 _FORWARDED: Final[Mapping[str, tuple[str, ...]]] = {"delete": ("pks",), "describe_index": ("timestamp",)}
 """The limiting keywords that a method honours although its signature lacks them."""
@@ -74,7 +72,7 @@ class KeywordCheck:
         return advise(limit, self._parameters, "it")
 
 
-def guard_keywords(client_class: C) -> C:
+def guard_keywords[C: type](client_class: C) -> C:
     """Make the public methods that a client class inherits check their keywords."""
     for name in dir(client_class):
         is_inherited = name not in vars(client_class) and isfunction(getattr_static(client_class, name))

@@ -5,12 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class PerLoop(Generic[T]):
+class PerLoop[T]:
     """One value for each event loop, created on first use and released on that loop before it closes. Thread-safe.
 
     A loop has no callback for its end, but it finalizes its asynchronous generators then, or as soon as they are
@@ -20,7 +17,7 @@ class PerLoop(Generic[T]):
     def __init__(self, create: Callable[[], T], release: Callable[[T], Awaitable[None]]) -> None:
         self._create = create
         self._release = release
-        self._entries: dict[asyncio.AbstractEventLoop, tuple[T, AsyncGenerator[None, None]]] = {}
+        self._entries: dict[asyncio.AbstractEventLoop, tuple[T, AsyncGenerator[None]]] = {}
 
     def get(self) -> T:
         """Return the running loop's value."""
@@ -45,7 +42,7 @@ class PerLoop(Generic[T]):
             await entry[1].aclose()
 
 
-async def _release_at_end(value: T, release: Callable[[T], Awaitable[None]]) -> AsyncGenerator[None, None]:
+async def _release_at_end[T](value: T, release: Callable[[T], Awaitable[None]]) -> AsyncGenerator[None]:
     try:
         yield
     finally:

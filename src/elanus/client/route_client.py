@@ -85,7 +85,7 @@ def post_json(
     try:
         reply = json.loads(received)
         code = reply["code"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         reason = f"{endpoint.address} {describe_unserved(path, status)}; it needs a current Elanus server"
         raise make_error(ElanusError.code, reason) from None
     if code:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from elanus.base.errors import ElanusError
 from elanus.client.text_plan import DEFAULT_LIMIT, Body
@@ -19,7 +19,6 @@ _SHARED_MEMBERS: Final = frozenset(
 _FUSION_MEMBERS: Final = frozenset({"search", "rerank", "limit", "offset"})
 
 Hit = dict[str, Any]
-T = TypeVar("T")
 
 
 def name_scores(body: Body) -> dict[str, str]:
@@ -27,7 +26,7 @@ def name_scores(body: Body) -> dict[str, str]:
     return {f"$score[{number}]": search["annsField"] for number, search in enumerate(body.get("search", ()))}
 
 
-def post_text_search(
+def post_text_search[T](
     body: Body, post: Callable[[Body], T], post_to_older: Callable[[Body], T], scores: Collection[str] = ()
 ) -> T:
     """Send a planned text search with min-max fusion and these further outputs, or as it is to an older server."""

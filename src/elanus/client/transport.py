@@ -97,7 +97,7 @@ class _Connection:
         self._socket.settimeout(0.0)
         try:
             self._socket.recv(1)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return True
         except OSError:
             pass

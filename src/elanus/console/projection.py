@@ -43,7 +43,7 @@ def layout(vectors: Matrix) -> Matrix:
     if len(vectors) > 2 * NEIGHBOURS:
         _optimize(points, np.ascontiguousarray(nearest_neighbours(vectors, random).T), random)
     low, high = points.min(axis=1, keepdims=True), points.max(axis=1, keepdims=True)
-    scaled: Matrix = 0.5 + (points - (low + high) / 2) / ((high - low).max() or 1)
+    scaled: Matrix = np.asarray(0.5 + (points - (low + high) / 2) / ((high - low).max() or 1), points.dtype)
     return scaled.T[np.argsort(order)].clip(0, 1)
 
 

@@ -17,7 +17,7 @@ def reporting_parser_errors(path: str) -> Iterator[None]:
     """Report whatever a parser raises on a damaged file as UnreadableError."""
     try:
         yield
-    except (ElanusError, KeyboardInterrupt, GeneratorExit, MemoryError):
+    except ElanusError, KeyboardInterrupt, GeneratorExit, MemoryError:
         raise
     except BaseException as error:  # A panic in a Rust library is no Exception.
         if isinstance(error, OSError) and error.filename:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol, TypeAlias, TypeVar, runtime_checkable
+from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 import numpy as np
 
@@ -42,9 +42,6 @@ class Shreddable(Protocol):
         ...
 
 
-Shredded = TypeVar("Shredded", bound=Shreddable)
-
-
 class ShredCache:
     """An LRU cache of data derived from one immutable source, such as shredded JSON paths or each row's group.
 
@@ -58,12 +55,12 @@ class ShredCache:
         self._entries = LruCache[tuple[object, ...], Any](SHRED_ENTRIES_MAX, bytes_max=bytes_max)
         self._creating = thread_lock()
 
-    def get(self, key: tuple[object, ...], kind: type[Shredded]) -> Shredded | None:
+    def get[Shredded: Shreddable](self, key: tuple[object, ...], kind: type[Shredded]) -> Shredded | None:
         """Return the entry for `key`, or None."""
         entry = self._entries.get(key)
         return entry if isinstance(entry, kind) else None
 
-    def get_or_create(self, key: tuple[object, ...], kind: type[Shredded]) -> Shredded:
+    def get_or_create[Shredded: Shreddable](self, key: tuple[object, ...], kind: type[Shredded]) -> Shredded:
         """Return the entry for `key`, or cache an empty one. Threads that call at once get the same."""
         with self._creating:
             entry = self.get(key, kind)

@@ -371,7 +371,7 @@ def template_key(templates: Mapping[str, object]) -> bytes:
     ordered = {name: templates[name] for name in sorted(templates)}
     try:
         return msgspec.msgpack.encode(ordered, enc_hook=_plain)
-    except (OverflowError, UnicodeEncodeError, FilterError):
+    except OverflowError, UnicodeEncodeError, FilterError:
         return pickle.dumps(dict(templates))
 
 

@@ -169,7 +169,7 @@ def _weighted_by(weights: Any, text: str, normalises: bool) -> WeightedRanker:
 def _listed_weights(text: str) -> Any:
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -15,7 +15,7 @@ import math
 import struct
 import zlib
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 import numpy as np
@@ -112,9 +112,6 @@ class Sectioned(Protocol):
     def sections(self) -> Mapping[str, Section]:
         """The arrays by name."""
         ...
-
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 
 def write(index: FaissIndex, trailer: Trailer) -> Sequence[memoryview]:
@@ -279,7 +276,7 @@ def verify_trailer(data: memoryview, verify: Callable[[int, int], None]) -> None
     verify(max(0, end - FOOTER.unpack(data[end:])[0]), end)
 
 
-def read_trailer_as(data: memoryview, kind: type[T], magic: bytes) -> T:
+def read_trailer_as[T: msgspec.Struct](data: memoryview, kind: type[T], magic: bytes) -> T:
     """Read the trailer of a file that ends in `magic`. Raises CorruptedError if it is invalid."""
     if len(data) < FOOTER.size:
         raise CorruptedError(f"index file: too short ({len(data)} bytes)")

@@ -93,7 +93,7 @@ def score_rows(columns: Sequence[Vectors], owners: Rows, rows: Rows, query: Floa
 
     scores = np.concatenate(map_gathering_misses(score_part, range(0, len(rows), step)))
     worst = -np.inf if metric.larger_is_better else np.inf
-    return np.nan_to_num(scores, nan=worst, posinf=np.inf, neginf=-np.inf)
+    return np.asarray(np.nan_to_num(scores, nan=worst, posinf=np.inf, neginf=-np.inf))
 
 
 def _split_by_owner(owners: Rows, count: int) -> list[slice]:

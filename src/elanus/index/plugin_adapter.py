@@ -99,7 +99,7 @@ class _ExactPluginIndex(_PluginIndex, ExactIndex):
 def _naming_plugin(name: str, method: str) -> Iterator[None]:
     try:
         yield
-    except (ElanusError, MemoryError):  # A cache miss, damage or a lack of memory is not the plug-in's fault.
+    except ElanusError, MemoryError:  # A cache miss, damage or a lack of memory is not the plug-in's fault.
         raise
     except Exception as error:
         raise IndexPluginError(f"index type {name}, {method}: {type(error).__name__}: {error}") from error

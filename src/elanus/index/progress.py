@@ -7,11 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 from elanus.base.errors import UnavailableError
-
-T = TypeVar("T")
 
 
 class BuildProgress:
@@ -25,7 +23,7 @@ class BuildProgress:
         self.whole: BuildProgress = self if outer is None else outer.whole
         """That of the whole build, if this one is created within a part of it."""
 
-    def run(self, build: Callable[..., T], *arguments: Any) -> T:
+    def run[T](self, build: Callable[..., T], *arguments: Any) -> T:
         """Call `build(*arguments)` on this thread, and direct its `report_progress` calls to this object."""
         token = _current.set(self)
         try:

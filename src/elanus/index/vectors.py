@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property, wraps
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -47,7 +47,6 @@ _HALF_BITS: Final = np.int32(-0x70002000)
 SCATTERED_SHARE_MAX: Final = 1 / 8
 """The largest share of a column's rows that is read from disk row by row. For more, one sequential pass is faster."""
 
-T = TypeVar("T")
 Stored = npt.NDArray[Any]
 
 
@@ -161,7 +160,7 @@ def _memoize(cache: Floats, rows: Rows, dimension: int, compute: Callable[[Rows]
     return cache[rows]
 
 
-def cache_once(compute: Callable[[Any], T]) -> cached_property[T]:
+def cache_once[T](compute: Callable[[Any], T]) -> cached_property[T]:
     """Return a cached property that is computed only once, even if several threads read it at the same time."""
     name = compute.__name__
 

@@ -7,7 +7,7 @@ from functools import cached_property
 from hashlib import blake2b
 from itertools import repeat
 from operator import itemgetter
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 import numpy as np
@@ -23,8 +23,6 @@ from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import decode, decode_as, encode, encode_as
 from elanus.nodes.protocols.reads import SegmentRead
-
-R = TypeVar("R", ShardRead, SegmentRead)
 
 Argument: TypeAlias = bytes | list[Any]
 """A float32 query vector, or sorted distinct primary keys."""
@@ -155,7 +153,7 @@ class PlanCache:
         return plan
 
 
-class PlanRegistry(Generic[R]):
+class PlanRegistry[R: (ShardRead, SegmentRead)]:
     """The plans that callers have registered with a role."""
 
     def __init__(self, kind: type[R]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from math import inf
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import numpy as np
 
@@ -26,8 +26,6 @@ from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
-T = TypeVar("T")
-
 CACHE_BYTES_MAX: Final = 64 * MIB
 CACHE_SHARE = 16
 CACHE_ENTRIES_MAX = 4096
@@ -38,7 +36,7 @@ LISTED_ROWS_MIN = 1 << 14
 DECODED_SHARE = 4
 
 
-def run_steps(steps: Steps[T]) -> T:
+def run_steps[T](steps: Steps[T]) -> T:
     """Make each call of the steps here."""
     result = None
     while True:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -34,8 +34,6 @@ from elanus.segment.reader import SegmentReader
 
 if TYPE_CHECKING:
     from elanus.search.execute import SegmentExecutor
-
-P = TypeVar("P", Hits, QueryResult)
 
 
 class SegmentSearch(NamedTuple):
@@ -190,7 +188,7 @@ async def count_segment_terms(
     return await run_or_offload(compute, *plan_term_count(reader, asked, mask))
 
 
-class Partials(Generic[P]):
+class Partials[P: (Hits, QueryResult)]:
     """Collects the results of a read's segments, and merges them whenever they have grown large."""
 
     def __init__(self, compute: Compute, read: ShardRead, merge: Callable[[Sequence[P]], P]) -> None:

@@ -31,6 +31,6 @@ def split_ticket(body: Body, now_s: float) -> tuple[Ticket, Body] | None:
         size, remaining_s = _HEAD.unpack_from(body)
         end = _HEAD.size + size
         account, connection = _NAMES.decode(body[_HEAD.size : end])
-    except (StructError, msgspec.MsgspecError, UnicodeDecodeError):
+    except StructError, msgspec.MsgspecError, UnicodeDecodeError:
         return None
     return Ticket(account, connection, now_s + remaining_s, len(body)), body[end + -end % _ALIGNMENT :]

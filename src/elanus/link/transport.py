@@ -28,7 +28,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -44,8 +44,6 @@ from elanus.link.tickets import prepend_ticket, split_ticket
 from elanus.nodes.protocols.call_traits import Traits
 from elanus.nodes.protocols.codec import RoleCall, decode_error, methods
 from elanus.nodes.protocols.transport import NotOfferedError, ProcessGoneError
-
-T = TypeVar("T")
 
 FORMAT: Final = 2
 """Version of the framing and the handshake. Processes that differ in it cannot connect, which rules out a rolling
@@ -133,7 +131,7 @@ class StreamTransport:
         self._server = _Server(self._link, self._runtime, self._dispatcher, {**offered, **self._also})
         return await self._server.start()
 
-    def connect(self, address: str, protocol: type[T]) -> T:
+    def connect[T](self, address: str, protocol: type[T]) -> T:
         """Return a client for the role at an address from a peer's `serve`. It connects on the first call."""
         peer = self._peers.get(address)
         if peer is None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -55,8 +55,6 @@ from elanus.objects import paths
 from elanus.objects.checksums import checksum, read_verified, write_file
 from elanus.objects.store import ObjectStore
 
-R = TypeVar("R", bound=CatalogRecord)
-
 REMOVALS_MAX: Final = 64
 """Records removed per transaction. Leaves capacity for guards and other operations."""
 
@@ -69,7 +67,7 @@ class ConflictError(ElanusError):
 
 
 @dataclass(frozen=True)
-class StoredRecord(Generic[R]):
+class StoredRecord[R: CatalogRecord]:
     """A record with the revisions of its key."""
 
     record: R
@@ -78,18 +76,18 @@ class StoredRecord(Generic[R]):
 
 
 # --- reading --------------------------------------------------------------------------------------------------------
-def stored(kind: type[R], item: Item) -> StoredRecord[R]:
+def stored[R: CatalogRecord](kind: type[R], item: Item) -> StoredRecord[R]:
     """Decode the record in an item. Raises CorruptedError or NewerFormatError."""
     return StoredRecord(decode(kind, item.value, f"meta key {item.key}"), item.create_revision, item.mod_revision)
 
 
-async def fetch(store: MetaStore, kind: type[R], key: str) -> StoredRecord[R] | None:
+async def fetch[R: CatalogRecord](store: MetaStore, kind: type[R], key: str) -> StoredRecord[R] | None:
     """Read the record under a key. Linearizable."""
     item = await store.get(key)
     return None if item is None else stored(kind, item)
 
 
-async def fetch_all(store: MetaStore, kind: type[R], prefix: str) -> list[StoredRecord[R]]:
+async def fetch_all[R: CatalogRecord](store: MetaStore, kind: type[R], prefix: str) -> list[StoredRecord[R]]:
     """Read all records under a prefix at one revision, in key order. Linearizable."""
     return [stored(kind, item) for item in await store.range(prefix)]
 
@@ -126,22 +124,22 @@ def create(record: CatalogRecord, lease: int = NO_LEASE) -> Transaction:
     return Transaction((absent(record.key),), (Put(record.key, encode(record), lease),))
 
 
-def replace(old: StoredRecord[R], new: R) -> Transaction:
+def replace[R: CatalogRecord](old: StoredRecord[R], new: R) -> Transaction:
     """Build a transaction that replaces `old` with `new` if `old` is unchanged since it was read."""
     check(old.record.key == new.key, f"{new.key} cannot replace {old.record.key}")
     return Transaction((unchanged(new.key, old.mod_revision),), (Put(new.key, encode(new)),))
 
 
-def create_or_replace(old: StoredRecord[R] | None, new: R) -> Transaction:
+def create_or_replace[R: CatalogRecord](old: StoredRecord[R] | None, new: R) -> Transaction:
     return create(new) if old is None else replace(old, new)
 
 
-def remove(old: StoredRecord[R]) -> Transaction:
+def remove[R: CatalogRecord](old: StoredRecord[R]) -> Transaction:
     """Build a transaction that deletes a record if it is unchanged since it was read."""
     return Transaction((unchanged(old.record.key, old.mod_revision),), (Delete(old.record.key),))
 
 
-def remove_all(records: Sequence[StoredRecord[R]]) -> list[Transaction]:
+def remove_all[R: CatalogRecord](records: Sequence[StoredRecord[R]]) -> list[Transaction]:
     """Build as many transactions as are needed to delete all these records."""
     parts = [records[start : start + REMOVALS_MAX] for start in range(0, len(records), REMOVALS_MAX)]
     return [combine(remove(record) for record in part) for part in parts]

@@ -359,7 +359,7 @@ class EtcdMetaStore:
             try:
                 request = watch_request(self._space.full(prefix), max(1, seen))
                 stream = await self._client.stream(WATCH, request, READ_WITHIN_S)
-            except (NoReply, UnavailableError):
+            except NoReply, UnavailableError:
                 await self._runtime.clock.sleep(pauses.next_s())
                 continue
             try:
@@ -430,6 +430,6 @@ class EtcdMetaStore:
         for lease in held:
             try:
                 await self._revoke(lease, CLOSE_WITHIN_S)
-            except (UnavailableError, StorageError):
+            except UnavailableError, StorageError:
                 break
         await self._client.close()

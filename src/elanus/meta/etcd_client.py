@@ -163,7 +163,7 @@ class Client:
                 return reply
             except grpc.aio.AioRpcError as error:
                 raise self._classify_failure(error, way) from None
-        except (asyncio.CancelledError, grpc.aio.UsageError):
+        except asyncio.CancelledError, grpc.aio.UsageError:
             if self._hung_up():
                 raise NoReply("the meta store was closed") from None
             raise
@@ -242,7 +242,7 @@ class Client:
                 self.fail_over(channel)
                 if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise UnavailableError(f"etcd cannot be reached at {endpoint}") from None
-            except (asyncio.CancelledError, grpc.aio.UsageError):
+            except asyncio.CancelledError, grpc.aio.UsageError:
                 if self._hung_up():
                     self.check_open()
                 raise

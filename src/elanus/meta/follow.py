@@ -24,5 +24,5 @@ async def follow(clock: Clock, store: MetaStore, prefix: str) -> AsyncIterator[S
             yield taken
             async for batch in store.watch(prefix, taken.revision):
                 yield batch
-        except (CompactedError, OverloadedError, UnavailableError):
+        except CompactedError, OverloadedError, UnavailableError:
             await clock.sleep(RETRY_DELAY_S)

@@ -82,7 +82,7 @@ async def named_files(manifests: Manifests, vchannel: str) -> Mapping[FileRef, F
     record = pointer.record
     try:
         manifest = await manifests.named(pointer)
-    except (CorruptedError, ObjectNotFoundError):
+    except CorruptedError, ObjectNotFoundError:
         return {record.file: FileKind.MANIFEST}
     entries = (*manifest.segments, *(entry for job in manifest.imports for entry in job.segments))
     return {

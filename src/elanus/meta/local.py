@@ -227,7 +227,7 @@ class LocalMetaStore:
             try:
                 await self._end(lease, held)
                 return
-            except (DiskFullError, OverloadedError):
+            except DiskFullError, OverloadedError:
                 await self._runtime.clock.sleep(held.ttl_s)
 
     async def _end(self, lease: int, ending: _Lease) -> None:

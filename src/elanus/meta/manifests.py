@@ -261,7 +261,7 @@ class Manifests:
         for _ in range(COMMIT_ATTEMPTS_MAX):
             try:
                 done = await self._attempt(edits, guards, also, attempts)
-            except (FencedError, ConflictError, OutcomeUnknownError):
+            except FencedError, ConflictError, OutcomeUnknownError:
                 raise
             except ElanusError as error:
                 if attempts.unknown:

@@ -146,7 +146,7 @@ def format_as_of(time: datetime | str | float) -> str:
             time = datetime.fromisoformat(time.removeprefix(TIME_PREFIX))
         instant = time if isinstance(time, datetime) else datetime.fromtimestamp(time, UTC)
         return instant.astimezone(UTC).isoformat()
-    except (ValueError, TypeError, OverflowError, OSError):
+    except ValueError, TypeError, OverflowError, OSError:
         raise BadParameterError(
             f"as_of is {time!r}, which is not a time such as 2026-01-31T10:00:00Z, or a duration such as 10m"
         ) from None
@@ -161,7 +161,7 @@ def parse_time(text: str, now_ms: int | None = None) -> int:
         return max(0, now_ms - ago_ms)
     try:
         return round((datetime.fromisoformat(text) - _EPOCH) / _MILLISECOND)
-    except (ValueError, TypeError):  # TypeError: it has no offset.
+    except ValueError, TypeError:  # TypeError: it has no offset.
         raise BadParameterError(f"{text!r} is not a time with a UTC offset, such as 2026-01-31T10:00:00Z") from None
 
 

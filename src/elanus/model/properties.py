@@ -211,7 +211,7 @@ def _parse_recall(key: str, text: str) -> float:
 def _parse_timezone(key: str, text: str) -> str:
     try:
         ZoneInfo(text)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise BadParameterError(f"unknown or invalid IANA Time Zone ID: {text}") from None
     return text
 

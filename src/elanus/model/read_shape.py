@@ -70,7 +70,7 @@ def encode_shape(fields: object) -> ReadShape:
     """Encode parts of a request, with the length of each array in place of its values."""
     try:
         return ReadShape(_encode(fields))
-    except (OverflowError, UnicodeEncodeError):  # A JSON path may hold a huge index or a lone surrogate.
+    except OverflowError, UnicodeEncodeError:  # A JSON path may hold a huge index or a lone surrogate.
         return ReadShape(ascii(fields).encode())
 
 

@@ -7,7 +7,7 @@ limits are not validated here; the proxy does that.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -19,7 +19,6 @@ from elanus.model.types import CompactionStatus, ConsistencyLevel, DataType, Ind
 ALL_PARTITIONS_PARAMETER: Final = "all_partitions"
 """Makes a query fail, instead of omitting rows, if a partition is not loaded."""
 NO_COLLECTION: Final = -1
-R = TypeVar("R", bound="CollectionRequest")
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,7 +50,7 @@ class CollectionRequest(Request, frozen=True, kw_only=True):
     is_confined: bool = False
     """Set by access control if the grant does not cover every database, and so no former one of this name."""
 
-    def about_same(self, kind: type[R], **fields: Any) -> R:
+    def about_same[R: CollectionRequest](self, kind: type[R], **fields: Any) -> R:
         """Return a request of another kind about the same collection."""
         return kind(
             database=self.database,

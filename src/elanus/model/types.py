@@ -48,7 +48,7 @@ class DataType(IntEnum):
         return DataType.BINARY_VECTOR <= self <= DataType.ARRAY_OF_VECTOR
 
     @cached_property
-    def is_integer(self) -> bool:
+    def is_integer(self) -> bool:  # type: ignore[override]  # It hides the method of `int`.
         """Whether the type is INT8, INT16, INT32 or INT64."""
         return DataType.INT8 <= self <= DataType.INT64
 

@@ -464,7 +464,7 @@ class CachedObjectStore:
         """Set the limit from the volume's free space, which other programs change too."""
         try:
             free_bytes = self._files.free_bytes(self._root)
-        except (FileNotFoundError, StorageError):  # The directory was wiped, and the download creates it again.
+        except FileNotFoundError, StorageError:  # The directory was wiped, and the download creates it again.
             return
         possible_bytes = self.disk_bytes - self._arriving_bytes + free_bytes
         spare_bytes = min(int(_SPARE_SHARE * possible_bytes), _SPARE_BYTES_MAX)
@@ -541,7 +541,7 @@ class CachedObjectStore:
                 raise DiskFullError(f"{key}: no cache space, because the cached files are in use")
             copy = await self._copy(key, name, needed)
             mapped = await self._runtime.compute.run_io(self._files.map, copy.path)
-        except (DiskFullError, FileNotFoundError):
+        except DiskFullError, FileNotFoundError:
             # No space, or the directory was wiped meanwhile: serve the object uncached.
             self.disk_bytes -= needed
             copy = None

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -24,8 +24,6 @@ from elanus.model.segment import FileRef
 from elanus.objects.block_checksums import BlockVerifier, add_block_checksums
 from elanus.objects.sparse_copy import is_block_cache, retry_after_misses
 from elanus.objects.store import Content, ObjectNotFoundError, ObjectStore, buffers, size_of
-
-T = TypeVar("T")
 
 INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing a checksum is cheaper than switching threads."""
@@ -80,7 +78,7 @@ async def map_lazily(runtime: Runtime, store: ObjectStore, ref: FileRef) -> tupl
     return await map_verified(runtime, store, ref), None
 
 
-async def read_by_block(
+async def read_by_block[T](
     runtime: Runtime,
     store: ObjectStore,
     ref: FileRef,

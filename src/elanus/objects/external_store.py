@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Awaitable
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.base.errors import StorageError
 from elanus.objects.remote import ExpiredCredentialsError, StoreRefusesError
@@ -22,8 +22,6 @@ from elanus.objects.store import (
     put_stream,
     read_version,
 )
-
-T = TypeVar("T")
 
 _REFUSALS: Final = (errno.EACCES, errno.EPERM, errno.EROFS)
 _Keys = list[str]
@@ -79,7 +77,7 @@ class ExternalStore:
         return await _naming_refusals(list_versions(self._store, directory, count_max))
 
 
-async def _naming_refusals(request: Awaitable[T]) -> T:
+async def _naming_refusals[T](request: Awaitable[T]) -> T:
     try:
         return await request
     except StorageError as error:

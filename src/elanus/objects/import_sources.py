@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from elanus.base.errors import StorageError
@@ -31,8 +31,6 @@ from elanus.objects.store import (
     with_extension,
 )
 from elanus.objects.transfers import RANGE_BYTES, TransferWindow
-
-T = TypeVar("T")
 
 LOCAL: Final = "file://"
 RANGES_AT_ONCE: Final = 8
@@ -91,7 +89,7 @@ class ImportSources:
         self._stores = {"": own}
         self._has_cleared_scratch = False
 
-    async def offload(self, work: Callable[..., T], *arguments: object) -> T:
+    async def offload[T](self, work: Callable[..., T], *arguments: object) -> T:
         """Run work on a large listing in a thread. It may call `check`, which follows links."""
         return await self._runtime.compute.run_io(work, *arguments)
 

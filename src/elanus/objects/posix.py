@@ -28,7 +28,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, UnavailableError, check
 from elanus.base.limits import KIB, MIB
@@ -92,9 +92,6 @@ async def open_posix(
     store = PosixObjectStore(runtime, root, on_failure, headroom_bytes, may_prune)
     await runtime.compute.run_io(store.prepare, shared)
     return store
-
-
-T = TypeVar("T")
 
 
 class _TemporaryFile:
@@ -189,7 +186,7 @@ class PosixObjectStore:
         """Add a hard link."""
         return self._failure is None and await self._write(partial(self._link, file, key))
 
-    async def _write(self, blocking_call: Callable[[], T]) -> T:
+    async def _write[T](self, blocking_call: Callable[[], T]) -> T:
         try:
             return await self._runtime.compute.run_io(self._guard, blocking_call)
         except StorageError as error:
@@ -227,7 +224,7 @@ class PosixObjectStore:
         return self._path(key)
 
     # --- blocking implementations -----------------------------------------------------------------------------------
-    def _guard(self, write: Callable[[], T]) -> T:
+    def _guard[T](self, write: Callable[[], T]) -> T:
         """Run a write, unless an earlier one has failed."""
         if self._failure is not None:
             raise StorageError(f"the object store takes no more writes: {self._failure}")
@@ -262,7 +259,7 @@ class PosixObjectStore:
         try:
             self._files.link(self._path(file.key), temporary)
             self._name_in_directory(temporary, path)
-        except (NoHardLinksError, FileNotFoundError, FileExistsError, StorageError):
+        except NoHardLinksError, FileNotFoundError, FileExistsError, StorageError:
             return False  # A put explains the failure, or finds that an earlier attempt stored these bytes.
         finally:
             self._files.remove(temporary)

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field
-from typing import Final, Protocol, TypeGuard, TypeVar
+from typing import Final, Protocol, TypeGuard
 
 import numpy as np
 import numpy.typing as npt
@@ -26,8 +26,6 @@ from elanus.model.segment import FileRef
 from elanus.objects.block_checksums import BLOCK_BYTES, BlockVerifier, footer_bytes, table_bytes_max
 from elanus.objects.store import ObjectStore, PinningStore
 from elanus.objects.transfers import TransferWindow
-
-T = TypeVar("T")
 
 RUN_BYTES_MAX: Final = 4 * MIB
 """Adjacent blocks share a request up to this size."""
@@ -258,7 +256,7 @@ async def fetch_tail(remote: ObjectStore, ref: FileRef) -> bytes:
     return tail
 
 
-async def retry_after_misses(work: Callable[[], Awaitable[T]]) -> T:
+async def retry_after_misses[T](work: Callable[[], Awaitable[T]]) -> T:
     """Return the result of `work`, which reads pinned sparse copies, fetching the blocks that it misses."""
     while True:
         try:

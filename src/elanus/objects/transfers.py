@@ -10,16 +10,13 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.objects import paths
 from elanus.objects.store import ObjectStore
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 WINDOW_REQUESTS_MAX: Final = 64
 """Half of a remote store's own limit, so that the WAL's puts need not wait for a transfer."""
@@ -61,7 +58,7 @@ class TransferWindow:
     def _fits(self, size_bytes: int) -> bool:
         return self._requests < self._requests_max and self._bytes + size_bytes <= self._bytes_max
 
-    async def map(
+    async def map[T, R](
         self, transfer: Callable[[T], Awaitable[R]], items: Sequence[T], size_of: Callable[[T], int] = lambda _: 0
     ) -> list[R]:
         """Transfer all items, and return the results in their order.
@@ -89,7 +86,7 @@ class TransferWindow:
                 await run(number)
         return [results[number] for number in numbers]
 
-    async def map_ranges(self, transfer: Callable[[int, int], Awaitable[R]], size_bytes: int) -> list[R]:
+    async def map_ranges[R](self, transfer: Callable[[int, int], Awaitable[R]], size_bytes: int) -> list[R]:
         """Like `map`, with the offset and length of each range of a file."""
 
         def length_at(offset: int) -> int:

@@ -285,5 +285,5 @@ def _to_document(text: str | None) -> msgspec.Raw | None:
         return None
     try:
         return _JSON_TEXT.decode(text)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return msgspec.Raw(msgspec.json.encode(text))

@@ -164,7 +164,7 @@ def _fault(field: FieldSchema, values: list[Any], error: Exception) -> str:
     for position, value in enumerate(values):
         try:
             _column(field, [value])
-        except (TypeError, ValueError, OverflowError, RecursionError, pa.ArrowException):
+        except TypeError, ValueError, OverflowError, RecursionError, pa.ArrowException:
             shown = msgspec.json.encode(value).decode()[:80]
             return f"field {field.name} takes {field.data_type.label}, and value {position} is {shown}"
     return f"field {field.name} takes {field.data_type.label}: {error}"

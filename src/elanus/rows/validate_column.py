@@ -157,7 +157,7 @@ def _are_json(rows: Sequence[bytes]) -> bool:
             if row.count(b"[") + row.count(b"{") >= JSON_DEPTH_MAX:
                 return False
             _ANY_JSON.decode(row.decode())
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return False
     return True
 
@@ -309,7 +309,7 @@ def _check_json(field: FieldSchema, values: pa.Array) -> None:
     rows = json_rows(values)
     try:
         parsed = _ANY_JSON.decode_lines(b"\n".join(rows))
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeDecodeError:
         parsed = []
     lengths = list(map(len, parsed))
     if lengths != list(map(len, rows)) and lengths != list(map(len, map(bytes.strip, rows))):

@@ -107,6 +107,6 @@ def scan_in_field_order(
         cost_us = row_us * row_count + segment.decode_us(field_ids, stop - start)
         best, cutoff = yield cost_us, partial(scan, best, blocks[start:stop])
         if any(comes_after(firsts[blocks[stop]], bound, leading) for bound in (cutoff, last)):
-            return np.sort(best)
+            return np.asarray(np.sort(best))
         start, stop = stop, 2 * stop
     return None

@@ -10,12 +10,8 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import TypeVar
 
 from elanus.base.runtime.tasks import mark_retrieved
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class Lanes:
@@ -25,7 +21,9 @@ class Lanes:
         self._cores = cores
         self._busy = 0
 
-    async def each(self, work: Sequence[T], do: Callable[[T], Awaitable[R]], lanes_max: int = sys.maxsize) -> list[R]:
+    async def each[T, R](
+        self, work: Sequence[T], do: Callable[[T], Awaitable[R]], lanes_max: int = sys.maxsize
+    ) -> list[R]:
         """Return the result of `do` for each item, in order, processing up to `lanes_max` items at once on idle cores.
 
         Concurrency starts only when the first call waits for a thread, so cheap work runs sequentially.
@@ -52,7 +50,7 @@ class Lanes:
             lanes.cancel()
         return [results[position] for position in range(len(work))]
 
-    async def _own_lane(
+    async def _own_lane[R, T](
         self, left: Iterator[tuple[int, T]], do: Callable[[T], Awaitable[R]], found: dict[int, R]
     ) -> None:
         self._busy += 1
@@ -62,7 +60,7 @@ class Lanes:
         finally:
             self._busy -= 1
 
-    async def _further_lane(
+    async def _further_lane[R, T](
         self, left: Iterator[tuple[int, T]], do: Callable[[T], Awaitable[R]], found: dict[int, R]
     ) -> None:
         while self._busy < self._cores and (step := next(left, None)) is not None:

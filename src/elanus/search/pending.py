@@ -10,15 +10,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from enum import StrEnum
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 import msgspec
 
 from elanus.base.telemetry.metrics import METRICS
 from elanus.base.telemetry.profile import open_span
 from elanus.model.reads import Hits, QueryResult
-
-T = TypeVar("T")
 
 _WAITS: Final = METRICS.counter("elanus_read_waits_total", "Times that a read had to wait, by the reason.", ("reason",))
 _NO_PIN: Final = nullcontext()
@@ -79,7 +77,7 @@ async def finish(read: StartedRead) -> ReadResult:
     return read
 
 
-async def finish_all(reads: Sequence[T | PendingRead], finish_one: Callable[[PendingRead], Awaitable[T]]) -> list[T]:
+async def finish_all[T](reads: Sequence[T | PendingRead], finish_one: Callable[[PendingRead], Awaitable[T]]) -> list[T]:
     """Return `reads` with each pending read replaced by the result of `finish_one`.
 
     Several pending reads run concurrently. A single one is awaited without a task.

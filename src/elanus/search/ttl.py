@@ -50,9 +50,9 @@ def compute_live_mask(reader: SegmentReader, field_id: int, time: int) -> LiveMa
     if field_id == TIMESTAMP_ID:
         timestamps = reader.timestamps
         mask = timestamps >= np.uint64(time)
-        expired = timestamps.max(where=~mask, initial=0)
-        unexpired = timestamps.min(where=mask, initial=TIMESTAMP_MAX)
-        return LiveMask(int(expired) + 1, int(unexpired) + 1, mask)
+        last_expired = timestamps.max(where=~mask, initial=0)
+        first_unexpired = timestamps.min(where=mask, initial=TIMESTAMP_MAX)
+        return LiveMask(int(last_expired) + 1, int(first_unexpired) + 1, mask)
     column = reader.column(field_id)
     times = np.asarray(column.values)
     mask = unexpired_mask(column, time)

@@ -9,7 +9,7 @@ read the rows that a reader has seen, so a new buffer is filled before it is pub
 from __future__ import annotations
 
 from itertools import accumulate, chain
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -20,8 +20,6 @@ from elanus.base.limits import MIB
 from elanus.model.columns import FEW_TAKEN_ROWS, Column, FewLists, FewStrings, Mask, Rows, copy_lists, copy_strings
 from elanus.segment.field_readers import FieldReader
 
-V = TypeVar("V")
-
 RESERVED_FROM_BYTES: Final = MIB
 RESERVED_BYTES: Final = 160 * MIB
 """An array that outgrows `RESERVED_FROM_BYTES` gets this much address space, enough for a segment of the default size.
@@ -29,7 +27,7 @@ The OS commits pages only when they are written, whereas repeated doubling would
 event loop for tens of milliseconds."""
 
 
-class _Buffer(Generic[V]):
+class _Buffer[V]:
     """Values that grow at the end."""
 
     def __init__(self) -> None:

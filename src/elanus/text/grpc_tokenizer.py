@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import numpy as np
@@ -29,8 +29,6 @@ from elanus.text.parameters import Parameters, words
 from elanus.text.tokenizers import Tokenizer
 from elanus.text.tokens import Tokens, dictionary_encode_terms
 
-T = TypeVar("T")
-
 METHOD: Final = "/milvus.proto.tokenizer.Tokenizer/Tokenize"
 RESPONSE_WITHIN_S: Final = 10.0
 CALLS_MAX: Final = 32
@@ -47,19 +45,21 @@ class TokenizerAllowlist:
     allowed: frozenset[str] = frozenset()
 
 
-async def run_blocking(function: Callable[..., T], *arguments: Any) -> T:
+async def run_blocking[T](function: Callable[..., T], *arguments: Any) -> T:
     """Run a function that uses a remote analyzer, on threads that may block."""
     return await _THREADS.run(function, *arguments)
 
 
-async def run_analysis(compute: Compute, waits: bool, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:
+async def run_analysis[T](
+    compute: Compute, waits: bool, cost_us: float, function: Callable[..., T], *arguments: Any
+) -> T:
     """Run a text analysis like `run_or_offload`, or on the blocking pool if the analyzer `waits`."""
     if waits:
         return await run_blocking(function, *arguments)
     return await run_or_offload(compute, cost_us, function, *arguments)
 
 
-async def run_first_analysis(compute: Compute, waits: bool, function: Callable[..., T], *arguments: Any) -> T:
+async def run_first_analysis[T](compute: Compute, waits: bool, function: Callable[..., T], *arguments: Any) -> T:
     """Run a text analysis that may have to load a dictionary, on a thread that may block."""
     return await (run_blocking if waits else compute.run_io)(function, *arguments)
 

@@ -21,7 +21,7 @@ from elanus.base.limits import KIB
 from elanus.model.channel import Position
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from collections.abc import Buffer
 
     Payload: TypeAlias = Buffer
 

@@ -6,7 +6,7 @@ A held call only sleeps, so it delays no other call in the queue, and its furthe
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.base.runtime.interfaces import Clock
 
@@ -18,10 +18,8 @@ PAUSE_S_MIN: Final = 0.002
 PAUSE_SHARE: Final = 0.25
 """Of the time held so far. It bounds both the added delay and the number of polls, to about 20."""
 
-Reply = TypeVar("Reply")
 
-
-async def hold_reply(
+async def hold_reply[Reply](
     clock: Clock, handle: Callable[[], Awaitable[Reply]], is_settled: Callable[[], Awaitable[bool]], deadline_s: float
 ) -> Reply:
     """Return the reply of `handle` after a hold, or at once if it is too slow to repeat, as with many collections."""

@@ -149,7 +149,7 @@ def _post(connection: http.client.HTTPConnection, user: str, route: str, data: b
             "POST", path, data, {"Authorization": f"Bearer {user}:{PASSWORD}", "Request-Timeout": str(timeout_s)}
         )
         response = connection.getresponse().read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         connection.close()
         return "disconnected"
     return "ok" if response.startswith(b'{"code":0') else response[len('{"code":') : 200].decode(errors="replace")

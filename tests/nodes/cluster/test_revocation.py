@@ -44,7 +44,7 @@ async def change(world: ClusterWorld, change: CreateUser | DropUser) -> None:
         try:
             leading = cast("Coordinator", world.members[world.active].process.coordinator)
             return await leading.change_policy(change)
-        except (ElanusError, AssertionError):
+        except ElanusError, AssertionError:
             await world.sleep(0.1)
 
 

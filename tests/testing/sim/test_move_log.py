@@ -47,7 +47,7 @@ async def comes_to_its_end(cluster: VirtualCluster, mover: Mover, dies_after: in
     """Return whether the command finished without being killed or losing the broker."""
     try:
         return await cluster.operate(mover, dies_after=dies_after)
-    except (StorageError, OutcomeUnknownError):
+    except StorageError, OutcomeUnknownError:
         return False
 
 

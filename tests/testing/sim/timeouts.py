@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from elanus.base.errors import ElanusError
 from elanus.testing.sim.scenario import VirtualCluster
 
-T = TypeVar("T")
 
-
-async def answered(cluster: VirtualCluster, call: Callable[[], Awaitable[T]]) -> T:
+async def answered[T](cluster: VirtualCluster, call: Callable[[], Awaitable[T]]) -> T:
     """Retry a call until it returns."""
     while True:
         try:

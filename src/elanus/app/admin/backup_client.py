@@ -8,7 +8,7 @@ broken connections.
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -37,8 +37,6 @@ from elanus.nodes.protocols.codec import decode_error
 from elanus.nodes.protocols.health import CollectionCheck
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.wire.serving.backup_http import PREFIX, REFUSED
-
-T = TypeVar("T")
 
 CALLS_AT_ONCE: Final = 32
 PAUSE_S: Final = 0.2
@@ -119,7 +117,7 @@ class BackupClient:
         return await self._call("check_collection", after_id, cast("type[CollectionCheck]", CollectionCheck | None))
 
     # --- calls ------------------------------------------------------------------------------------------------------
-    async def _call(self, name: str, argument: Any, kind: type[T]) -> T:
+    async def _call[T](self, name: str, argument: Any, kind: type[T]) -> T:
         """Make a call, retrying transient errors. Raises UnavailableError if no server responds for
         `RETRY_DEADLINE_S`."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -45,8 +45,6 @@ NODE_IDS_AHEAD: Final = 1_000_000
 KEYS_AHEAD: Final = 1 << 36
 """More than the number of automatic keys that can have been drawn since a checkpoint."""
 
-R = TypeVar("R", bound=CatalogRecord)
-
 
 @dataclass
 class CatalogDraft:
@@ -68,7 +66,7 @@ class CatalogDraft:
     _changes: dict[int, ShardChange] = field(default_factory=dict)
     _ddl_records: dict[int, DdlOperation] = field(default_factory=dict)
 
-    def get(self, kind: type[R], key: str) -> R | None:
+    def get[R: CatalogRecord](self, kind: type[R], key: str) -> R | None:
         """Return the record under a key, or None."""
         value = self.values.get(key)
         return None if value is None else decode(kind, value, f"{self.name}, {key}")

@@ -232,7 +232,7 @@ async def _copy(
 
 async def _batches(
     records: AsyncIterator[tuple[Position, memoryview]], covered: Mapping[str, Position], copied: CopyDigest
-) -> AsyncGenerator[list[memoryview], None]:
+) -> AsyncGenerator[list[memoryview]]:
     """Yield the records that their shard's manifest does not cover, in their original batches.
 
     Records of shards unknown to the catalog are skipped, which is safe because no DDL is unfinished.

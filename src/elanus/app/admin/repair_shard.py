@@ -112,7 +112,7 @@ def _plan_discard(shard: str, base: _Commit, damaged: Set[FileRef], *, is_curren
 async def _readable(store: StoppedStore, file: FileRef | None) -> Manifest | None:
     try:
         return None if file is None else await read_manifest(store, file)
-    except (CorruptedError, ObjectNotFoundError):
+    except CorruptedError, ObjectNotFoundError:
         return None
 
 

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from elanus.app.admin.backup import VERIFIED_BYTES, BackupReport, BackupWriter
@@ -39,8 +39,6 @@ from elanus.nodes.protocols.backup import Backups
 from elanus.objects import paths
 from elanus.objects.posix import TEMPORARY_DIRECTORY, PosixObjectStore, open_posix
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
-
-T = TypeVar("T")
 
 ABANDONED_AFTER_S: Final = 86_400
 """A temporary file that has not been written for this long belongs to no running backup."""
@@ -241,7 +239,7 @@ async def _newest(location: BackupLocation, prefix: str) -> Backup:
     return backup
 
 
-def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:
+def _run[T](steps: Callable[[Runtime], Awaitable[T]]) -> T:
     async def run() -> T:
         host = Host(Settings())
         try:

@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -40,8 +40,6 @@ from elanus.meta.records import NODES
 from elanus.meta.store import MetaStore
 from elanus.objects.posix import PosixObjectStore
 from elanus.objects.store import ObjectStore
-
-T = TypeVar("T")
 
 SERVER_SCHEMES: Final = ("http://", "https://", "tcp://", "unix:")
 CONNECT_S_MAX: Final = 2.0
@@ -199,7 +197,7 @@ async def _open_backup(runtime: Runtime, location: str) -> ObjectStore:
     return PosixObjectStore(runtime, backup_directory(location))
 
 
-def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:
+def _run[T](steps: Callable[[Runtime], Awaitable[T]]) -> T:
     async def run() -> T:
         host = Host(Settings())
         try:

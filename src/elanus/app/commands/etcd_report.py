@@ -44,7 +44,7 @@ async def query_members(
     async def call(address: str) -> MemberReport:
         try:
             status = await runtime.tasks.timeout(within_s, _status(runtime, options, address))
-        except (ElanusError, TimeoutError):
+        except ElanusError, TimeoutError:
             return MemberReport(address=address)
         return report(address, status, quota_bytes)
 

@@ -124,7 +124,7 @@ def _time(text: str) -> datetime:
         if (ago_ms := parse_duration_ms(text)) is not None:
             return datetime.now(UTC) - timedelta(milliseconds=ago_ms)
         return datetime.fromisoformat(text.removeprefix("@")).astimezone(UTC)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise argparse.ArgumentTypeError("not a time such as 2026-01-31T10:00:00Z, or a duration such as 10m") from None
 
 

@@ -190,7 +190,7 @@ class _StatusCollector:
         """Return the call's result, or None on an error or timeout."""
         try:
             return await self._runtime.tasks.timeout(CALL_S_MAX, call)
-        except (ElanusError, TimeoutError):
+        except ElanusError, TimeoutError:
             return None
 
 

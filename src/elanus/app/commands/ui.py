@@ -100,7 +100,7 @@ class ConsoleGateway:
         """Return whether the body has the token, which is then spent."""
         try:
             sent = msgspec.json.decode(body, type=dict[str, str]).get("token", "")
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             return False
         if not self.token or not secrets.compare_digest(sent.encode(), self.token.encode()):
             return False

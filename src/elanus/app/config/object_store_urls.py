@@ -141,7 +141,7 @@ async def _read_profiles(runtime: Runtime, environment: Mapping[str, str]) -> li
 async def _read_keys(runtime: Runtime, environment: Mapping[str, str]) -> Mapping[str, str]:
     try:
         return aws.read_keys(environment, *await _read_profiles(runtime, environment))
-    except (OSError, StorageError):  # The file is being replaced. The keys in use stay until the next read.
+    except OSError, StorageError:  # The file is being replaced. The keys in use stay until the next read.
         return {}
 
 

@@ -6,7 +6,7 @@ An orchestrator starts all of them at once, and restarts a process that exits on
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.backoff import Backoff
@@ -14,8 +14,6 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.retry import retry
 from elanus.base.telemetry.events import Events
 from elanus.objects.remote import StoreRefusesError
-
-T = TypeVar("T")
 
 PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 5.0
@@ -29,7 +27,7 @@ class StartWait:
         self._events = events
         self._end_s = runtime.clock.monotonic_s() + seconds
 
-    async def until_available(self, service: str, step: Callable[[], Awaitable[T]]) -> T:
+    async def until_available[T](self, service: str, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat an idempotent step until it succeeds, and log each failure.
 
         Raises the step's error if the time is up, or if a retry cannot help, as with wrong credentials.

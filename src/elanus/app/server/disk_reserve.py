@@ -63,5 +63,5 @@ class DiskReserve:
         """Return the free space, which is unlimited if it cannot be measured."""
         try:
             return self._files.free_bytes(self._directory)
-        except (FileNotFoundError, StorageError):
+        except FileNotFoundError, StorageError:
             return UNKNOWN_FREE_BYTES

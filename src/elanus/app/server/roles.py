@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 import msgspec
 
@@ -63,8 +63,6 @@ from elanus.search.execute import SegmentExecutor
 from elanus.text.grpc_tokenizer import TokenizerAllowlist
 from elanus.wal.log import Log
 
-T = TypeVar("T")
-
 NEVER_S: Final = 1e9
 
 
@@ -114,12 +112,12 @@ class ProcessContext:
 class RoleBoundary(Protocol):
     """Wraps a role as other roles see it, for example in an RPC boundary."""
 
-    def __call__(self, role: object, protocol: type[T]) -> T:
+    def __call__[T](self, role: object, protocol: type[T]) -> T:
         """Return the role, exposed through `protocol`."""
         ...
 
 
-def no_boundary(role: object, protocol: type[T]) -> T:
+def no_boundary[T](role: object, protocol: type[T]) -> T:
     """Return the role itself, so that roles call each other directly."""
     return cast("T", role)
 

@@ -9,12 +9,9 @@ from __future__ import annotations
 import ctypes
 from collections.abc import Callable
 from functools import cache
-from typing import Any, Final, Generic, NewType, TypeVar, get_type_hints
+from typing import Any, Final, NewType, get_type_hints
 
 import numpy as np
-
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 
 Array = NewType("Array", int)
 """An entry point's parameter for which the caller passes a C-contiguous NumPy array. `data_of` returns its address."""
@@ -40,7 +37,7 @@ class Struct:
         return np.array([tuple(values.values())], cls.dtype())
 
 
-class Cast(Generic[T]):
+class Cast[T]:
     """A function that turns an address into a `Struct`, or into a pointer to values of a NumPy type."""
 
     def __init__(self, to: type[T]) -> None:
@@ -65,19 +62,19 @@ def address_of(array: np.ndarray) -> int:
     return int(ctypes.c_size_t.from_address(id(array) + OBJECT_HEADER_BYTES).value)
 
 
-def entry(function: F) -> F:
+def entry[F: Callable[..., Any]](function: F) -> F:
     """Mark a function that Python may call. It takes `int`, `float` and `Array` values, and returns an `int`."""
     setattr(function, ROLE, "entry")
     return function
 
 
-def inline(function: F) -> F:
+def inline[F: Callable[..., Any]](function: F) -> F:
     """Mark a function that is always inlined."""
     setattr(function, ROLE, "inline")
     return function
 
 
-def primitive(function: F) -> F:
+def primitive[F: Callable[..., Any]](function: F) -> F:
     """Mark a declaration whose body the program's primitives module generates as LLVM IR for each target."""
     setattr(function, ROLE, "primitive")
     return function

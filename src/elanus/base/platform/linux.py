@@ -59,7 +59,7 @@ def _memory_bytes(pid: int | str) -> tuple[int, int]:
     """Return a process's resident memory and the part of it that files back; zeros if it has ended."""
     try:
         _, resident, file_backed, *_ = Path(f"/proc/{pid}/statm").read_bytes().split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0, 0
     return int(resident) * mmap.PAGESIZE, int(file_backed) * mmap.PAGESIZE
 

@@ -272,7 +272,7 @@ class Windows(System):
         return None
 
     def monotonic_s(self) -> float:
-        return time.perf_counter()  # Before Python 3.13, `time.monotonic` moves in steps of 15.6 ms.
+        return time.monotonic()
 
     # --- memory and scheduling --------------------------------------------------------------------------------------
     def map_code(self, code: bytes) -> int:

@@ -162,7 +162,7 @@ class RpcSubprocess:
                     return
         except TimeoutError:
             self._blame_in_flight(f"no answer in {within_s:.0f} s")
-        except (OSError, EOFError):
+        except OSError, EOFError:
             self._blame_in_flight("its process ended")
         finally:
             self._process = None

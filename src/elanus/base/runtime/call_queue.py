@@ -30,7 +30,7 @@ from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from itertools import count
 from math import inf
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from elanus.base.call_ticket import CURRENT_TICKET, ConnectionKey, Ticket, current_ticket
 from elanus.base.errors import OverloadedError
@@ -40,7 +40,6 @@ from elanus.base.runtime.fair_queue import COST_MIN_S, FairQueue, Flow
 from elanus.base.telemetry.metrics import METRICS
 from elanus.base.telemetry.profile import stage
 
-T = TypeVar("T")
 Now = Callable[[], float]
 Charge = tuple[Flow[Any], float]
 """A call's flow, and its estimated cost."""
@@ -243,7 +242,7 @@ def describe_refusal(waited_s: float) -> OverloadedError:
 
 
 @types.coroutine
-def measure_steps(work: Coroutine[Any, Any, T], ticket: Ticket, now_s: Now) -> Generator[Any, Any, T]:
+def measure_steps[T](work: Coroutine[Any, Any, T], ticket: Ticket, now_s: Now) -> Generator[Any, Any, T]:
     """Await `work`, and add the time of its steps on the event loop to the ticket."""
     resume: Callable[[Any], Any] = work.send
     value: Any = None
@@ -283,7 +282,7 @@ class CallQueue:
         self._bytes_max = memory.buffer_bytes(QUEUED_BYTES_MAX)
         memory.track(Consumer.REQUESTS, lambda: self._queued_bytes)
 
-    def run(self, ticket: Ticket, start: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> Awaitable[T]:
+    def run[T](self, ticket: Ticket, start: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> Awaitable[T]:
         """Run `start(*arguments)` for the ticket, now or in its turn. Raises OverloadedError if it is refused.
 
         The caller must await the result at once, and set `ticket.has_ended` afterwards.
@@ -318,7 +317,7 @@ class CallQueue:
         """Stop counting the memory of a call that no longer waits."""
         self._count_bytes(ticket.connection, -ticket.size_bytes)
 
-    async def run_charged(
+    async def run_charged[T](
         self, ticket: Ticket, charge: Charge, start: Callable[..., Coroutine[Any, Any, T]], *arguments: Any
     ) -> T:
         """Like `run`, for a call whose turn has come."""
@@ -329,7 +328,7 @@ class CallQueue:
         finally:
             flow.record_usage(ticket.used_s, ticket.shared_s)
 
-    async def _run_in_turn(
+    async def _run_in_turn[T](
         self, ticket: Ticket, start: Callable[..., Coroutine[Any, Any, T]], arguments: tuple[Any, ...]
     ) -> T:
         started: asyncio.Future[Charge | None] = asyncio.get_running_loop().create_future()
@@ -395,7 +394,7 @@ class ThreadQueue:
         self._run = run
         self._free_count = at_once
 
-    async def run(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Implement `Compute.run`. Raises OverloadedError if the current call is refused."""
         ticket = current_ticket()
         if ticket is None:
@@ -416,7 +415,7 @@ class ThreadQueue:
                 flow.record_usage(sum(seconds) or estimate_s)
             self._pass_on()
 
-    def _measure(self, seconds: list[float], function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
+    def _measure[T](self, seconds: list[float], function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         started_s = self._now_s()
         try:
             return function(*arguments)

@@ -26,12 +26,10 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.cgroups import cgroup_files
-
-T = TypeVar("T")
 
 IDLE_AFTER_S: Final = 1.0
 """Seconds after the last response until the server counts as idle."""
@@ -116,7 +114,7 @@ class LongWork:
         """Whether work that starts now should yield to other programs, as in an embedded store without searches."""
         return self.is_embedded and not self.is_served
 
-    def run(self, call: Callable[[], T]) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         """Run a long call on this thread, which may be reused only for long work."""
         thread = threading.get_native_id()
         self._threads.add(thread)

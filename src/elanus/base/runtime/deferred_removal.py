@@ -17,13 +17,11 @@ import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.base.errors import DiskFullError, FileBusyError, StorageError
 from elanus.base.runtime.interfaces import AppendFile, Files, ReadFile, Runtime, modified_ns
 from elanus.base.runtime.periodic import Loop, LoopSchedule
-
-T = TypeVar("T")
 
 TOMBSTONE_PREFIX: Final = ".removed-"
 RETRY_INTERVAL_S: Final = 2.0
@@ -103,7 +101,7 @@ class DeferredRemovalFiles:
                     self._move_aside(path)
                     self._hidden.discard(path)
 
-    def _when_free(self, call: Callable[[], T], *, new_name: str = "") -> T:
+    def _when_free[T](self, call: Callable[[], T], *, new_name: str = "") -> T:
         """Repeat `call` while a file is busy, freeing `new_name` first. Raises FileBusyError if it stays busy."""
         for attempt in range(1, BUSY_ATTEMPTS_MAX):
             with suppress(FileBusyError):

@@ -9,9 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable
 from math import inf
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 FIRST_COST_S: Final = 0.0005
 """The estimate for a connection without a measurement."""
@@ -29,7 +27,7 @@ class _Share:
         """The measured time since `FairQueue.reset_usage`."""
 
 
-class _Account(_Share, Generic[T]):
+class _Account[T](_Share):
     __slots__ = ("flows",)
 
     def __init__(self) -> None:
@@ -37,7 +35,7 @@ class _Account(_Share, Generic[T]):
         self.flows: deque[Flow[T]] = deque()
 
 
-class Flow(_Share, Generic[T]):
+class Flow[T](_Share):
     """The items of one account on one connection, oldest first."""
 
     __slots__ = ("account", "cost_s", "patience_s", "refused_s", "waiting")
@@ -65,7 +63,7 @@ class Flow(_Share, Generic[T]):
         self.account.used_s += cost_s + shared_s
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """Waiting items. Not thread-safe."""
 
     def __init__(self) -> None:

@@ -9,13 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, TypeVar, runtime_checkable
+from typing import Any, Final, Protocol, runtime_checkable
 
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.call_queue import CallQueue
 from elanus.base.thresholds import Thresholds, load_thresholds
-
-T = TypeVar("T")
 
 UNKNOWN_FREE_BYTES: Final = 1 << 62
 """Free space assumed for a volume that reports no size, such as some network shares: effectively unlimited."""
@@ -80,7 +78,7 @@ class Tasks(Protocol):
         """Start `coroutine`; its failure is reported to the supervisor, never swallowed."""
         ...
 
-    async def timeout(self, seconds: float, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def timeout[T](self, seconds: float, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run `coroutine`, or cancel it and raise TimeoutError after `seconds`."""
         ...
 
@@ -95,34 +93,34 @@ class Compute(Protocol):
     The methods with a body are optional in a subclass, whose other pools then do their work.
     """
 
-    async def run(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run on a serving thread: at most one per core, one OpenMP thread each."""
         ...
 
-    async def run_background(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_background[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run on a background thread, which may use all cores but the spared ones (flushes, merges, imports).
 
         It has normal priority, except in an embedded store that is not being searched.
         """
         ...
 
-    async def run_build(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_build[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Like `run_background`, for a function whose steps each choose their priority (`run_long_step`)."""
         return await self.run_background(function, *arguments)
 
-    async def run_low_priority(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_low_priority[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run work that no search waits for (recall samples) on a thread that yields to all others."""
         return await self.run_background(function, *arguments)
 
-    async def run_aside(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_aside[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run on a single dedicated thread, so that a flood of short jobs (password hashing) delays only itself."""
         ...
 
-    async def run_io(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_io[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run a blocking disk call on an I/O thread."""
         ...
 
-    async def run_long_io(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_long_io[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run a disk call that may take seconds on one of a few other threads, so that the WAL never waits for it."""
         return await self.run_io(function, *arguments)
 

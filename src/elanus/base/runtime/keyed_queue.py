@@ -16,14 +16,12 @@ import math
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from elanus.base.runtime.interfaces import Tasks
 
-S = TypeVar("S")
 
-
-class KeyedQueue(Generic[S]):
+class KeyedQueue[S]:
     """The keys that are due, in their order, and those that will be. Times are those of `now_s`."""
 
     def __init__(self, now_s: Callable[[], float], new_state: Callable[[], S]) -> None:

@@ -13,13 +13,11 @@ such calls are made in chunks (`base.chunked_numpy`), and array operations, whic
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from elanus.base.runtime.interfaces import Compute
-
-T = TypeVar("T")
 
 INLINE_US_MAX: Final = 2000.0
 """Work estimated below this stays on the event loop."""
@@ -54,7 +52,7 @@ def count_hand_offs(cost_us: float) -> int:
     return max(1, round(min(cost_us / INLINE_US_MAX, HAND_OFFS_MAX)))
 
 
-async def run_or_offload(compute: Compute, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:
+async def run_or_offload[T](compute: Compute, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:
     """Call `function(*arguments)`, on a serving thread if `cost_us` exceeds `INLINE_US_MAX`.
 
     The data it uses must not be modified concurrently.

@@ -7,13 +7,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, Generic, Self, TypeVar
+from typing import Final, Self
 
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Job, Tasks
 from elanus.base.runtime.tasks import create_detached_future, settle_by
-
-T = TypeVar("T")
 
 LATE: Final = 3.0
 """A call is late once it has taken this many times the usual latency."""
@@ -25,7 +23,7 @@ HEDGE_BURST: Final = 10.0
 """The most hedges that may be saved up."""
 
 
-class Race(Generic[T]):
+class Race[T]:
     """Runs attempts in tasks of their own. Leaving the `with` block cancels those that are still running."""
 
     def __init__(self, tasks: Tasks) -> None:
@@ -87,7 +85,7 @@ def smooth(average: float, sample: float) -> float:
     return average + SMOOTHING * (sample - average) if average else sample
 
 
-async def hedge(
+async def hedge[T](
     tasks: Tasks,
     attempts: tuple[Callable[[], Awaitable[T]], Callable[[], Awaitable[T]]],
     delay_s: float,
@@ -106,7 +104,7 @@ async def hedge(
 
 
 @dataclass(slots=True)
-class _Hedge(Generic[T]):
+class _Hedge[T]:
     """One call of `hedge`. A decisive outcome of the second attempt interrupts the first by expiring its timeout."""
 
     tasks: Tasks

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Clock
 
-T = TypeVar("T")
-E = TypeVar("E", bound=Exception)
 
-
-async def retry(
+async def retry[T, E: Exception](
     clock: Clock,
     attempt: Callable[[], Awaitable[T]],
     pauses: Backoff,

@@ -23,7 +23,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import filterfalse
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from elanus.base.errors import DiskFullError, FileBusyError, NoHardLinksError, StorageError
 from elanus.base.limits import GIB, KIB, MIB
@@ -31,9 +31,6 @@ from elanus.base.platform import SYSTEM
 from elanus.base.platform.contract import UNSUPPORTED
 from elanus.base.process.directory_lock import locks_unsupported_error
 from elanus.base.runtime.interfaces import UNKNOWN_FREE_BYTES, AppendFile, ReadFile, SparseFile
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _FULL_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _NO_LINKS: Final = UNSUPPORTED | {errno.EPERM, errno.EACCES, errno.EMLINK, errno.EXDEV}
@@ -63,7 +60,7 @@ def _to_typed_error(error: OSError) -> Exception:
     return StorageError(f"disk error: {error}")
 
 
-def _translate_errors(function: Callable[P, R]) -> Callable[P, R]:
+def _translate_errors[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     def call(*arguments: P.args, **named: P.kwargs) -> R:
         try:
             return function(*arguments, **named)
@@ -107,7 +104,7 @@ class SystemAppendFile:
             os.close(self._descriptor)
             self._descriptor = -1
 
-    def _guard(self, work: Callable[P, None], *arguments: P.args, **named: P.kwargs) -> None:
+    def _guard[**P](self, work: Callable[P, None], *arguments: P.args, **named: P.kwargs) -> None:
         if self._failed or self._descriptor < 0:
             raise StorageError(f"{self._path}: the handle is closed or failed earlier")
         try:
@@ -301,7 +298,7 @@ class SystemFiles:
     def list(self, path: str) -> list[str]:
         try:
             return sorted(filterfalse(_STRAY.fullmatch, os.listdir(SYSTEM.native_path(path))))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []
 
     @_translate_errors

@@ -10,12 +10,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from elanus.base.errors import FencedError, UnavailableError
 from elanus.base.runtime.interfaces import Job, Tasks
-
-T = TypeVar("T")
 
 ITEMS_PER_TURN: Final = 256
 
@@ -61,7 +59,7 @@ class LoopTasks:
         task.add_done_callback(self._on_done)
         return LoopJob(task)
 
-    async def timeout(self, seconds: float, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def timeout[T](self, seconds: float, coroutine: Coroutine[Any, Any, T]) -> T:
         async with asyncio.timeout(seconds):
             return await coroutine
 
@@ -115,7 +113,7 @@ class TaskScope:
         except FencedError:
             self._lost()
 
-    async def timeout(self, seconds: float, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def timeout[T](self, seconds: float, coroutine: Coroutine[Any, Any, T]) -> T:
         return await self._tasks.timeout(seconds, coroutine)
 
     def report(self, name: str, error: Exception) -> None:
@@ -160,7 +158,7 @@ def mark_retrieved(outcome: asyncio.Future[Any]) -> None:
         outcome.exception()
 
 
-def settle(outcome: asyncio.Future[T], result: T | BaseException) -> None:
+def settle[T](outcome: asyncio.Future[T], result: T | BaseException) -> None:
     """Set the future's result or exception, unless it is already done or cancelled."""
     if outcome.done():
         return
@@ -170,7 +168,7 @@ def settle(outcome: asyncio.Future[T], result: T | BaseException) -> None:
         outcome.set_result(result)
 
 
-async def settle_by(outcome: asyncio.Future[T], steps: Awaitable[T]) -> None:
+async def settle_by[T](outcome: asyncio.Future[T], steps: Awaitable[T]) -> None:
     """Await `steps` and pass the result or exception to `outcome`. Cancellation is not passed on."""
     try:
         settle(outcome, await steps)
@@ -208,7 +206,7 @@ async def run_concurrently(
             raise outcome
 
 
-async def take_turns(items: Iterable[T]) -> AsyncIterator[T]:
+async def take_turns[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield the items, and let other tasks run now and then. An await that finds its result in a cache does not."""
     for number, item in enumerate(items, 1):
         yield item

@@ -21,7 +21,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from elanus.base.errors import OverloadedError
 from elanus.base.platform import SYSTEM
@@ -29,8 +29,6 @@ from elanus.base.runtime.call_queue import CallQueue, ThreadQueue
 from elanus.base.runtime.cancellation import RUNNING
 from elanus.base.runtime.core_reservation import LONG_WORK, LOW_PRIORITY_THREAD_NAME, set_time_slice
 from elanus.base.runtime.tasks import settle
-
-T = TypeVar("T")
 
 POOL_PENDING_MAX: Final = 8192
 DISK_THREADS: Final = 6
@@ -74,7 +72,7 @@ class ThreadPool:
         self._pending = 0
         self._closed = False
 
-    async def run(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run `function` on a thread of the pool.
 
         Cancelling the caller skips a queued call, and stops a running one only at a `check_cancelled`. Raises
@@ -163,7 +161,7 @@ def run_in_threads(calls: Sequence[Callable[[], object]]) -> None:
             raise outcome
 
 
-def gather_in_threads(calls: Sequence[Callable[[], T]]) -> list[T | BaseException]:
+def gather_in_threads[T](calls: Sequence[Callable[[], T]]) -> list[T | BaseException]:
     """Run the calls like `run_in_threads`, but return each call's result or exception, in order."""
     outcomes: dict[int, T | BaseException] = {}
 
@@ -183,7 +181,7 @@ def gather_in_threads(calls: Sequence[Callable[[], T]]) -> list[T | BaseExceptio
     return [outcomes[position] for position in range(len(calls))]
 
 
-def run_long_step(step: Callable[[], T]) -> T:
+def run_long_step[T](step: Callable[[], T]) -> T:
     """Run a step of a build on a thread of its own, with the priority that is right for long work now.
 
     Only for work that releases the GIL throughout, since other threads preempt it.
@@ -248,13 +246,13 @@ class PoolCompute:
         self.run_long_io = self._long_io.run
         self.run_aside = self._aside.run
 
-    async def run_background(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_background[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Implement `Compute.run_background`."""
         if LONG_WORK.has_low_priority:
             return await self._low_priority.run(function, *arguments)
         return await self.run_build(function, *arguments)
 
-    async def run_build(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_build[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Implement `Compute.run_build`."""
         return await self._background.run(LONG_WORK.run, partial(function, *arguments))
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from elanus.base.errors import check
 
@@ -106,10 +106,7 @@ class Histogram:
         yield "_count", "", total
 
 
-M = TypeVar("M", bound="Counter | Gauge | Histogram")
-
-
-class Family(Generic[M]):
+class Family[M: Counter | Gauge | Histogram]:
     """One metric name with its children, one per set of label values."""
 
     def __init__(self, name: str, text: str, labels: tuple[str, ...], make: Callable[[], M]) -> None:
@@ -176,7 +173,9 @@ class Registry:
         for family in self._families.values():
             family._children.clear()
 
-    def _family(self, name: str, text: str, labels: tuple[str, ...], make: Callable[[], M]) -> Family[M]:
+    def _family[M: Counter | Gauge | Histogram](
+        self, name: str, text: str, labels: tuple[str, ...], make: Callable[[], M]
+    ) -> Family[M]:
         found = self._families.get(name) or self._families.setdefault(name, Family(name, text, labels, make))
         check(found.labels == labels, f"{name} is already registered with labels {found.labels}")
         return found

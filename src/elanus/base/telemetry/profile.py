@@ -14,13 +14,11 @@ from contextvars import ContextVar, Token, copy_context
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
 from elanus.base.call_ticket import current_ticket
-
-T = TypeVar("T")
 
 STAGES_MAX: Final = 5000
 """The stages that one recorder keeps. The time of further ones counts toward their parent."""
@@ -225,7 +223,7 @@ def leave_profile() -> None:
     _OPEN.set(None)
 
 
-def carry_profile(function: Callable[..., T]) -> Callable[..., T]:
+def carry_profile[T](function: Callable[..., T]) -> Callable[..., T]:
     """Return `function` bound to the open stage, for one call on another thread."""
     return function if _OPEN.get() is None else partial(copy_context().run, function)
 

@@ -60,9 +60,9 @@ def is_missing(name: str) -> bool:
     """Return whether it is certain that nothing exists at a path, which is in the form of `stored_name`."""
     try:
         os.lstat(name)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return os.sep == "\\" or "\\x" not in name
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return False
 

@@ -109,7 +109,7 @@ def _column(values: list[Any]) -> pa.Array:
             array = pa.array(values)
             if not _holds_objects(array.type):  # Arrow would give each object the keys of all.
                 return array
-        except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError):
+        except pa.ArrowInvalid, pa.ArrowTypeError, OverflowError:
             pass
     return encode_documents(values)
 

@@ -269,6 +269,6 @@ def _document(value: Any) -> str | None:
 def _written(text: str | None) -> str | None:
     try:
         msgspec.json.decode(text or "")
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return _document(text)
     return text

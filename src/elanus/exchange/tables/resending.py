@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.backoff import Backoff
@@ -19,8 +19,6 @@ RESEND_S: Final = 60.0
 PAUSE_S: Final = 0.5
 PAUSE_S_MAX: Final = 5.0
 NOTE_INTERVAL_S: Final = 30.0
-
-T = TypeVar("T")
 
 
 class ResendingServer(MilvusServer):
@@ -36,7 +34,7 @@ class ResendingServer(MilvusServer):
         send = partial(super().call, method, request, is_idempotent=is_idempotent)
         return self.resend(send, is_idempotent=is_idempotent)
 
-    def resend(self, send: Callable[[], T], *, is_idempotent: bool = True) -> T:
+    def resend[T](self, send: Callable[[], T], *, is_idempotent: bool = True) -> T:
         """Call `send` until it succeeds, fails otherwise, or `RESEND_S` have passed. Raises its last error."""
         backoff, deadline_s = Backoff(None, PAUSE_S, PAUSE_S_MAX), math.inf
         while True:

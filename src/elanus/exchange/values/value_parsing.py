@@ -306,6 +306,6 @@ def documents(texts: pa.Array, *, is_any: bool = False, is_verbatim: bool = Fals
     for position in np.flatnonzero(is_valid & np.asarray(texts.is_valid())).tolist():
         try:
             _ANY.decode(texts[position].as_py())
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             is_valid[position] = False
     return ParsedColumn(_only(texts, is_valid), is_valid)

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import chain, compress
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -155,9 +155,6 @@ class ListShred:
         return ListShred(self.is_list[rows], self.is_missing[rows], offsets, self.elements.take(positions))
 
 
-_AnyShred = TypeVar("_AnyShred", Shred, ListShred)
-
-
 def scalars(scope: Scope, field_id: int, path: Path, *, texts: bool, numeric_texts: bool = False) -> Shred:
     """Return the values at `path`, using the source's cache if it has one.
 
@@ -196,9 +193,9 @@ def lists(scope: Scope, field_id: int, path: Path) -> ListShred:
     return shred if scope.rows is None else shred.take(scope.rows)
 
 
-def _shred_source(
-    scope: Scope, key: tuple[int, Path, str], kind: type[_AnyShred], parse: Callable[[Column], _AnyShred]
-) -> _AnyShred | None:
+def _shred_source[AnyShred: (Shred, ListShred)](
+    scope: Scope, key: tuple[int, Path, str], kind: type[AnyShred], parse: Callable[[Column], AnyShred]
+) -> AnyShred | None:
     """Return a path's values in all rows of the scope's source, parsing and caching those that the cache lacks.
 
     Return None if the caller should parse just the scope's rows. Extending an entry copies it, so that is left to a
@@ -382,7 +379,7 @@ def _decode_all(decoder: msgspec.json.Decoder[Any], documents: list[bytes] | pa.
         LONG_WORK.pause()
         try:
             values += decoder.decode(b"[" + _join_documents(documents[start : start + step]) + b"]")
-        except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+        except msgspec.DecodeError, RecursionError, UnicodeDecodeError:
             return None
     return values
 

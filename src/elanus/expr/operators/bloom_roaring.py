@@ -172,7 +172,7 @@ class RoaringBitmap:
             raise FilterError("the roaring bitmap is not as long as its header says")
         try:
             return _ranges(memoryview(data)[_ROARING.size :])
-        except (struct.error, ValueError, IndexError):
+        except struct.error, ValueError, IndexError:
             raise FilterError("the roaring bitmap is malformed") from None
 
     def contains(self, values: Values) -> Mask:

@@ -62,6 +62,6 @@ def outline_of(wkb: bytes) -> Outline | None:
                 for _ in range(count if kind == POLYGON else 0):
                     at += 4 + count_at(wkb, at)[0] * point_bytes
             parts.append((start, at))
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         return None
     return Outline(depth, parts) if at <= len(wkb) else None

@@ -296,7 +296,7 @@ def _decode_strings(text: str, start: int) -> Token | None:
         return None
     try:
         return Token("list", _STRINGS.decode(listed), start, end)
-    except (msgspec.DecodeError, UnicodeEncodeError):
+    except msgspec.DecodeError, UnicodeEncodeError:
         return None
 
 
@@ -313,7 +313,7 @@ def _integers(text: str, start: int, stop: int) -> npt.NDArray[np.int64] | None:
     """Parse the comma-separated integers in text[start:stop]; return None if there is anything else."""
     try:
         return np.concatenate([np.array(_INTEGERS.decode(part), np.int64) for part in _split_items(text, start, stop)])
-    except (msgspec.DecodeError, OverflowError):
+    except msgspec.DecodeError, OverflowError:
         return None
 
 

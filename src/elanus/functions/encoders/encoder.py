@@ -110,7 +110,7 @@ class Encoder:
         else:
             raise UnusableModelError(f"the pooling {GRAPH_POOLING} needs onnxruntime, and an export with that output")
         if self._config.normalizes:
-            vectors = vectors / np.maximum(np.linalg.norm(vectors, axis=1, keepdims=True), _EPSILON)
+            vectors = vectors / np.linalg.norm(vectors, axis=1, keepdims=True).clip(min=_EPSILON)
         return vectors
 
     def _pool_and_project(self, skipped_tokens: int, batch: TokenBatch) -> Floats:
@@ -185,7 +185,7 @@ def load_encoder(files: ModelFiles, attention_bytes_max: int = 0) -> Encoder:
             network = BertNetwork(read_safetensors(weights, copies=files.may_change), config.architecture)
         tokenizer = load_tokenizer(files.paths[files.tokenizer], config)
         dense_weights = [read_safetensors(files.paths[layer.weights], copies=True) for layer in config.dense_layers]
-    except (OSError, MemoryError, UnusableModelError):
+    except OSError, MemoryError, UnusableModelError:
         raise
     except Exception as error:  # The errors of ONNX Runtime and tokenizers have no narrower base class.
         raise UnusableModelError(f"its {files.weights} or {files.tokenizer} cannot be loaded: {error}") from error

@@ -77,7 +77,7 @@ def fetch_model(name: str, revision: str = "", *, is_reranker: bool = False, byt
     if files is None:
         try:
             repository = HubRepository(name, revision)
-        except (OSError, UnusableModelError):
+        except OSError, UnusableModelError:
             files = _find_cached(name, revision, is_reranker)
             if files is None:
                 raise

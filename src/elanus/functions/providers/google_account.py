@@ -44,7 +44,7 @@ def _credentials(account: str) -> Any:
         if parts is not None:
             return make.from_service_account_info(parts, scopes=_SCOPES)
         return make.from_service_account_file(account, scopes=_SCOPES)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         # The library's errors may quote part of the key.
         raise RequestError(
             "the server's key for vertexai is neither a service account key nor the path of one"

@@ -315,7 +315,7 @@ class LocalModels:
                 return ""
             key = _ModelKey(EMBEDDINGS, name, "")
             return (await _request(self._plugin_process(key), key, Task([]))).revision
-        except (RequestError, CompanionError):
+        except RequestError, CompanionError:
             # It is unknown or does not load. The function's trial call says so.
             return ""
 

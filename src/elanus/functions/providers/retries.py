@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -24,8 +24,6 @@ from elanus.base.runtime.tasks import run_concurrently
 from elanus.base.telemetry.metrics import METRICS
 from elanus.functions.providers.http import HttpResult, Post, ProviderHttpClient
 from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError
-
-T = TypeVar("T")
 
 TRIES_MAX: Final = 4
 """Attempts per call if the provider sends no Retry-After."""
@@ -97,7 +95,7 @@ class ProviderCalls:
         self._calls_max = calls_max
         self._lines: dict[str, _OriginQueue] = {}
 
-    async def call(self, provider: Provider, post: Post, read: Callable[[bytes], T]) -> T:
+    async def call[T](self, provider: Provider, post: Post, read: Callable[[bytes], T]) -> T:
         """Send the request and return `read` applied to the response. `read` raises ValueError if it is invalid.
 
         Raises FunctionUnavailableError or OverloadedError if a retry may succeed, and RequestError if the provider
@@ -113,7 +111,7 @@ class ProviderCalls:
             if not line.users and line.resumes_s <= self._runtime.clock.monotonic_s():
                 self._lines.pop(provider.origin, None)
 
-    async def _post_with_retries(
+    async def _post_with_retries[T](
         self, provider: Provider, line: _OriginQueue, post: Post, read: Callable[[bytes], T]
     ) -> T:
         clock = self._runtime.clock
@@ -212,7 +210,7 @@ def _message(text: str) -> str:
     return message if isinstance(message, str) else text
 
 
-async def run_bounded(count: int, at_once: int, call: Callable[[int], Awaitable[T]]) -> list[T]:
+async def run_bounded[T](count: int, at_once: int, call: Callable[[int], Awaitable[T]]) -> list[T]:
     """Run `call(0)` to `call(count - 1)`, at most `at_once` concurrently.
 
     After an error, no new call starts, and the error is raised when the running calls have ended.

@@ -108,7 +108,7 @@ class GrowingPostings(InvertedIndex[QueryTerms]):
         (blocks, previous, newest, sizes), block_count, lengths = self._storage
         row_count = self.row_count + len(added)
         entries = added.read_entries()
-        check(max(row_count, sizes.sum() + len(entries.weights)) <= len(lengths), "the postings are full")
+        check(max(row_count, int(sizes.sum()) + len(entries.weights)) <= len(lengths), "the postings are full")
         if self.metric is Metric.BM25:
             lengths[self.row_count : row_count] = added.lengths
         lists = BlockLists(blocks, previous, newest.copy(), sizes.copy())

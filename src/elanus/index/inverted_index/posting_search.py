@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -22,8 +22,6 @@ from elanus.index.plans import ExhaustivePlanner, IndexPlanner, PlanningIndex
 from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
-
-L = TypeVar("L")
 
 CANDIDATES_FACTOR: Final = 10
 """The number of candidates that a search with `drop_ratio_search` collects, as a multiple of k.
@@ -90,7 +88,7 @@ class VisibleCounts(NamedTuple):
     frequencies: dict[int, int]
 
 
-class InvertedIndex(ExactIndex, PlanningIndex, Generic[L]):
+class InvertedIndex[L](ExactIndex, PlanningIndex):
     """The base class of inverted indexes of sparse vectors, which have a posting list for each dimension.
 
     The type parameter `L` is how a subclass represents the posting lists of one query. The attribute `visible` is a

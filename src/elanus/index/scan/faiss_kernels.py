@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
 from types import ModuleType
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -23,8 +23,6 @@ from elanus.base.runtime.thread_pools import lower_thread_priority, run_long_ste
 from elanus.index.contract import Bytes, Floats, RowMask, Rows
 from elanus.index.progress import is_low_priority, stop_if_abandoned
 from elanus.model.types import Metric
-
-T = TypeVar("T")
 
 LONG_BYTES: Final = 16 * MIB
 """The total size of the vectors, in bytes, at which an index build starts to take seconds.
@@ -103,7 +101,7 @@ def fill_graph(index: FaissGraph, vectors: Floats | Bytes) -> None:
     run_build_step(partial(index.add, vectors), vectors)
 
 
-def run_build_step(step: Callable[[], T], vectors: Floats | Bytes) -> T:
+def run_build_step[T](step: Callable[[], T], vectors: Floats | Bytes) -> T:
     """Run a step of a build over `vectors`. The step must release the GIL, and use at most `thread_limit()` threads.
 
     The threads and the priority of a large build are chosen again for each step, so it adapts when searches begin.

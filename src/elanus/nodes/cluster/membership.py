@@ -17,7 +17,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -35,8 +35,6 @@ from elanus.nodes.cluster.protocol_version import ClusterProtocol, admission
 from elanus.nodes.protocols.contracts import Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.transport import NotOfferedError, ProcessGoneError, Transport
-
-T = TypeVar("T")
 
 LEASE_S: Final = 15.0
 RETRY_S: Final = 0.5
@@ -113,7 +111,7 @@ class Peers:
         """Return the zone of each node that has one."""
         return {node_id: record.zone for node_id, record in self.records.items() if record.zone}
 
-    async def call_while_member(
+    async def call_while_member[T](
         self,
         tasks: Tasks,
         node_id: int,
@@ -199,7 +197,7 @@ class Membership:
                 self.refusing_ids.add(node_id)
                 self._update_presence([node_id])
             return
-        except (ElanusError, TimeoutError):
+        except ElanusError, TimeoutError:
             return  # Silence proves nothing; the lease and the checks of fitness decide.
         if node_id in self.refusing_ids:
             self.refusing_ids.remove(node_id)

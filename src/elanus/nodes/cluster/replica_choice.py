@@ -21,13 +21,11 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, count
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from elanus.base.runtime.interfaces import Clock, Tasks
 from elanus.base.runtime.race import LATE, HedgeBudget, hedge, smooth
 from elanus.base.telemetry.metrics import METRICS
-
-T = TypeVar("T")
 
 SIMILAR: Final = 2.0
 REMOTE: Final = 8.0
@@ -44,7 +42,7 @@ _HEDGES: Final = METRICS.counter(
 )
 
 
-NodeCall = Callable[[int, tuple[int, ...]], Awaitable[T]]
+type NodeCall[T] = Callable[[int, tuple[int, ...]], Awaitable[T]]
 """Asks a node for some parts of a read."""
 Errors = tuple[type[Exception], ...]
 IsRemote = Callable[[int], bool]
@@ -118,7 +116,7 @@ class ReplicaChooser:
         rank = dict(zip((*best[first:], *best[:first], *order[best_count:]), count()))
         return [min(nodes, key=rank.__getitem__) for nodes in candidates]
 
-    async def read_all(self, candidates: Sequence[Sequence[int]], call: NodeCall[T], retriable: Errors) -> list[T]:
+    async def read_all[T](self, candidates: Sequence[Sequence[int]], call: NodeCall[T], retriable: Errors) -> list[T]:
         """Run `choose`, and then `read` on each chosen node. `call` gets the positions of its parts in `candidates`."""
         chosen: dict[int, tuple[int, ...]] = {}
         for position, node_id in enumerate(self.choose(candidates)):
@@ -128,7 +126,7 @@ class ReplicaChooser:
             return await reads[0]
         return [result for results in await asyncio.gather(*reads) for result in results]
 
-    async def read(self, parts: Parts, call: NodeCall[T], retriable: Errors) -> list[T]:
+    async def read[T](self, parts: Parts, call: NodeCall[T], retriable: Errors) -> list[T]:
         """Return the result of `call` for the parts, or the results of calls that divide them among other nodes.
 
         Other nodes are called if the chosen one is late or raises a `retriable` error. `call` must be read-only.
@@ -144,7 +142,7 @@ class ReplicaChooser:
         attempts = at_chosen, partial(self._read_elsewhere, parts, call, retriable)
         return await hedge(self._tasks, attempts, delay_s, retriable, partial(self._may_hedge, node_id))
 
-    async def _read_elsewhere(self, parts: Parts, call: NodeCall[T], retriable: Errors) -> list[T]:
+    async def _read_elsewhere[T](self, parts: Parts, call: NodeCall[T], retriable: Errors) -> list[T]:
         """Read each part from another node, if one has it, and then mark the chosen node as suspect."""
         others = [[one for one in parts.nodes_of(id_) if one != parts.node_id] or [parts.node_id] for id_ in parts.ids]
         by_node: dict[int, list[int]] = {}
@@ -164,7 +162,7 @@ class ReplicaChooser:
         _HEDGES.of().inc()
         return True
 
-    async def _measure(self, node_id: int, ids: tuple[int, ...], call: NodeCall[T], retriable: Errors) -> list[T]:
+    async def _measure[T](self, node_id: int, ids: tuple[int, ...], call: NodeCall[T], retriable: Errors) -> list[T]:
         load, begun_s = self._load(node_id), self._clock.monotonic_s()
         load.in_flight += 1
         was_suspect = load.is_suspect

@@ -11,13 +11,11 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from elanus.base.errors import ElanusError, TooLargeError, UnavailableError
 from elanus.base.runtime.interfaces import Job, Tasks
 from elanus.base.runtime.tasks import create_detached_future, settle_by, spawn_awaiting
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True, eq=False)
@@ -43,7 +41,7 @@ class LongTasks:
         self._tasks = tasks
         self._running: list[_LongTask] = []
 
-    async def run(self, token: str, steps: Coroutine[Any, Any, T], *, is_join: bool) -> T:
+    async def run[T](self, token: str, steps: Coroutine[Any, Any, T], *, is_join: bool) -> T:
         """Run `steps`. Raises UnavailableError if they are stopped, and TooLargeError if a join yields its memory.
 
         A coordinator sends a node one long task at a time. So an earlier one is stopped: nobody awaits it any more.

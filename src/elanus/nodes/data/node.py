@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -102,8 +102,6 @@ from elanus.segment.merge import OrderedRows, merged_rows
 from elanus.segment.reader import missing_column
 from elanus.segment.sealed import SealedSegment
 
-T = TypeVar("T")
-
 CALIBRATIONS_MAX: Final = 256
 DOWNLOADS_SHARE_MAX: Final = 0.1
 """The most of the budget that a client's long merge reserves for its downloads."""
@@ -153,7 +151,7 @@ class DataNode:
     async def stop_task(self, token: str) -> None:
         await self._long_tasks.stop(token)
 
-    async def _run(self, task: BuildTask | CompactTask, steps: Coroutine[Any, Any, T]) -> T:
+    async def _run[T](self, task: BuildTask | CompactTask, steps: Coroutine[Any, Any, T]) -> T:
         if task.is_long:
             return await self._long_tasks.run(task.token, steps, is_join=task.is_join)
         return await steps
@@ -293,7 +291,7 @@ class DataNode:
             try:
                 data = await map_verified(self._runtime, self._objects, index.file)
                 inputs.append(InputPostings(data, await self._open_column(entry, task.schema, field)))
-            except (CorruptedError, ObjectNotFoundError, DiskFullError):
+            except CorruptedError, ObjectNotFoundError, DiskFullError:
                 continue  # As in `_open_base`.
         return inputs
 
@@ -343,7 +341,7 @@ class DataNode:
         try:
             data = await map_verified(self._runtime, self._objects, index.file)
             column = open_vectors(await map_verified(self._runtime, self._objects, file), file.key)
-        except (CorruptedError, ObjectNotFoundError, DiskFullError):
+        except CorruptedError, ObjectNotFoundError, DiskFullError:
             return None  # The build does without. Its output replaces these files, so they need no repair.
         if field.data_type is not DataType.ARRAY_OF_VECTOR:
             return BaseIndex(data, np.asarray(column.values), column.valid)

@@ -8,9 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, Final, TypeVar
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, Final
 
 
 class Effect(Enum):
@@ -58,7 +56,7 @@ class Traits:
 _ATTRIBUTE: Final = "__call_traits__"
 
 
-def call(
+def call[F: Callable[..., Any]](
     effect: Effect, *, lasts: bool = False, spills: bool = False, is_raw: bool = False, is_queued: bool = False
 ) -> Callable[[F], F]:
     """Return a decorator that attaches these traits to a method."""

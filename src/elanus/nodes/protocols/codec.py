@@ -28,7 +28,7 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import cache, partial
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 import numpy as np
@@ -37,8 +37,6 @@ import pyarrow as pa
 from elanus.base.errors import ElanusError, InvariantError
 from elanus.model.columns import BINARY, IPC_OPTIONS, STRING, Batch, Column, FewStrings
 from elanus.nodes.protocols.call_traits import Traits, traits_of
-
-T = TypeVar("T")
 
 _ARROW_CODE: Final = 1
 _STRING_LIST_CODE: Final = 100
@@ -78,7 +76,7 @@ def encode_as(value: object, kind: Any) -> bytes:
     return _encode_tree(_pair(kind).pack(value))
 
 
-def decode(data: bytes | memoryview, kind: type[T]) -> T:
+def decode[T](data: bytes | memoryview, kind: type[T]) -> T:
     """Decode the result of `encode`. Arrays are views of `data`, which must not change."""
     return cast("T", decode_as(data, kind))
 
@@ -524,6 +522,6 @@ def _carried(call: Callable[..., Any], method: RoleCall) -> Callable[..., Any]:
     return carry
 
 
-def through_codec(role: object, protocol: type[T]) -> T:
+def through_codec[T](role: object, protocol: type[T]) -> T:
     """Wrap a role as if it were remote: every argument, result and error is encoded and decoded."""
     return cast("T", _CodecWrapper(role, protocol))

@@ -6,15 +6,12 @@ A caller that records sets `ShardRead.profiled`. The node then records its own t
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from msgspec.structs import replace
 
 from elanus.base.telemetry.profile import Span
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.nodes.protocols.reads import SegmentRead
-
-R = TypeVar("R", bound=Hits | QueryResult)
 
 
 def shard_read(read: ShardRead, *, profiled: bool) -> ShardRead:
@@ -27,7 +24,7 @@ def segment_read(read: SegmentRead, *, profiled: bool) -> SegmentRead:
     return replace(read, read=replace(read.read, profiled=profiled))
 
 
-async def with_profile(root: Span, work: Awaitable[R]) -> R:
+async def with_profile[R: Hits | QueryResult](root: Span, work: Awaitable[R]) -> R:
     """Run `work` as the stage `root`, and return its result with the profile."""
     with root:
         result = await work

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import numpy as np
 
@@ -29,8 +29,6 @@ from elanus.objects import paths
 from elanus.objects.checksums import read_verified, write_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 
-T = TypeVar("T")
-R = TypeVar("R", Hits, QueryResult)
 _Carry = Callable[[Any], Awaitable[Any]]
 
 SPILLING: Final[tuple[type, ...]] = (Streaming, Query)
@@ -46,7 +44,7 @@ class Spills:
     reply_bytes_max: int
     ttl_s: float
 
-    async def sent(self, result: R) -> R:
+    async def sent[R: (Hits, QueryResult)](self, result: R) -> R:
         """Return the result, or a reference to it if it is too large. Raises UnavailableError if spilling fails."""
         return result if result.nbytes <= self.reply_bytes_max else await self._spill(result)
 
@@ -54,7 +52,7 @@ class Spills:
         """Like `sent`, for results that share one reply. Each result succeeds or fails separately."""
         return await _each(results, lambda one: one.nbytes * len(results) > self.reply_bytes_max, self._spill)
 
-    async def _spill(self, result: R) -> R:
+    async def _spill[R: (Hits, QueryResult)](self, result: R) -> R:
         data = await self.runtime.compute.run_io(encode, result)
         expires_ms = self.runtime.clock.now_ms() + int(1000 * self.ttl_s)
         key = paths.spill(expires_ms, self.runtime.random.token())
@@ -63,7 +61,7 @@ class Spills:
         except StorageError as error:
             raise UnavailableError(f"a result of {len(data)} bytes could not be spilled: {error.message}") from error
 
-    async def received(self, result: R) -> R:
+    async def received[R: (Hits, QueryResult)](self, result: R) -> R:
         """Return the full result, fetching it if spilled. Raises ReplyLostError if it is gone or unreadable."""
         if result.spilled is None:
             return result
@@ -102,7 +100,7 @@ async def _each(
     return tuple(carried.get(position, one) for position, one in enumerate(results))
 
 
-def _replaced(result: R, spilled: FileRef) -> R:
+def _replaced[R: (Hits, QueryResult)](result: R, spilled: FileRef) -> R:
     """Return an empty result of the same type that references the spilled object."""
     if isinstance(result, QueryResult):
         return QueryResult(row_count=result.row_count, spilled=spilled)
@@ -121,14 +119,14 @@ class SpillingTransport:
         sent = self._spills.sent, self._spills.all_sent
         return await self._transport.serve({kind: self._around(role, kind, *sent) for kind, role in offered.items()})
 
-    def connect(self, address: str, protocol: type[T]) -> T:
+    def connect[T](self, address: str, protocol: type[T]) -> T:
         role, spills = self._transport.connect(address, protocol), self._spills
         return self._around(role, protocol, spills.received, spills.all_received)
 
     async def close(self) -> None:
         await self._transport.close()
 
-    def _around(self, role: Any, protocol: type[T], carry: _Carry, carry_all: _Carry) -> T:
+    def _around[T](self, role: Any, protocol: type[T], carry: _Carry, carry_all: _Carry) -> T:
         if protocol not in SPILLING:
             return cast("T", role)
         return cast("T", _SpillingRole(role, protocol, carry, carry_all))

@@ -14,11 +14,9 @@ Every implementation must distinguish three outcomes of a call:
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from elanus.base.errors import UnavailableError
-
-T = TypeVar("T")
 
 
 class NotOfferedError(UnavailableError):
@@ -36,7 +34,7 @@ class Transport(Protocol):
         """Serve these roles, keyed by protocol, and return the address at which they are reachable. Called once."""
         ...
 
-    def connect(self, address: str, protocol: type[T]) -> T:
+    def connect[T](self, address: str, protocol: type[T]) -> T:
         """Return a client for the role at `address`, exposing exactly the protocol's methods.
 
         Nothing is sent before the first call, and the client stays usable after a failed call.

@@ -66,7 +66,7 @@ class CollectionCache:
         """Like `fetch`, but return None if no coordinator responds soon. For callers that can do without."""
         try:
             return await self._tasks.timeout(TRY_FETCH_S_MAX, self.fetch(request))
-        except (TimeoutError, UnavailableError, OutcomeUnknownError):
+        except TimeoutError, UnavailableError, OutcomeUnknownError:
             return None
 
     async def fetch_history(self, entry: CollectionEntry, time_ms: int = 0) -> tuple[HistoryRange, ...]:

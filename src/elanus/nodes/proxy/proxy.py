@@ -162,7 +162,7 @@ class Proxy(Frontend, ProxyCache):
         """Return the database, name and id of a collection; see `wire.auth.authorize.AccessState`."""
         try:
             known = (await self._cache.get(request)).view.description
-        except (CollectionNotFoundError, DatabaseNotFoundError):
+        except CollectionNotFoundError, DatabaseNotFoundError:
             database = (request.database or DEFAULT_DATABASE) if request.collection else ""
             return database, request.collection, NO_COLLECTION
         return known.database, known.name, known.collection_id

@@ -20,7 +20,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -64,8 +64,6 @@ from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry, UnknownPartitionNameError
 from elanus.nodes.proxy.row_security import RowSecurity
 from elanus.nodes.proxy.write_ids import WriteIdSource
-
-T = TypeVar("T")
 
 RETRY_DEADLINE_S: Final = 10.0
 PAUSE_MIN_S: Final = 0.005
@@ -129,7 +127,7 @@ class ShardRouter:
             raise ChannelNotAvailableError(shard.vchannel)
         return node
 
-    async def read(
+    async def read[T](
         self, shards: Sequence[ShardRoute], call: Callable[[Streaming, Sequence[int]], Awaitable[Sequence[T]]]
     ) -> list[T]:
         """Read each shard from its owner or a follower, and return the results in the shards' order.
@@ -144,7 +142,7 @@ class ShardRouter:
         results = {index: one for part in await self.call_delegators(shards, call_node) for index, one in part.items()}
         return [results[index] for index in range(len(shards))]
 
-    async def call_delegators(
+    async def call_delegators[T](
         self, shards: Sequence[ShardRoute], call: Callable[[int, Streaming, Sequence[int]], Awaitable[T]]
     ) -> list[T]:
         """Like `read`, but `call` gets the node's id too, and returns one result for all of its shards."""
@@ -174,7 +172,7 @@ class ShardRouter:
         """Return the backoff state for one call."""
         return Retries(self._clock, self._retry_deadline_s)
 
-    async def with_entry(
+    async def with_entry[T](
         self,
         request: CollectionRequest,
         action: Callable[[AdmittedEntry], Awaitable[T]],
@@ -329,7 +327,7 @@ async def _shortage(node: Streaming) -> str:
     """Return why the node rejects writes. An unreachable node reports nothing, since others will take its shards."""
     try:
         return await node.shortage()
-    except (UnavailableError, ReplyLostError):
+    except UnavailableError, ReplyLostError:
         return ""
 
 

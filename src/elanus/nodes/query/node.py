@@ -236,7 +236,7 @@ class QueryNode(LocalSegments):
             try:
                 if file.value is not None:
                     await self._loaded.file_cache.scrub(file, bytes_per_s)
-            except (CorruptedError, ObjectNotFoundError):
+            except CorruptedError, ObjectNotFoundError:
                 if file not in file.files.all:
                     continue  # It was replaced or released meanwhile.
                 self._warmer.forget(segment_id)

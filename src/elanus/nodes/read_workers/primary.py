@@ -18,7 +18,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 import msgspec
 import numpy as np
@@ -57,7 +57,6 @@ from elanus.wal.worker_feed import FeedingLog, StoredRecord
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
 
-T = TypeVar("T")
 
 WORKER_CALL_S: Final = 2.0
 AGAIN_S: Final = 0.2
@@ -149,7 +148,7 @@ class ReadWorkers:
         return len(self._read_workers)
 
     # --- intercepted coordinator commands ---------------------------------------------------------------------------
-    def boundary(self, role: object, protocol: type[T]) -> T:
+    def boundary[T](self, role: object, protocol: type[T]) -> T:
         """Wrap one of the primary's roles so that the coordinator's commands are recorded. See `roles.RoleBoundary`."""
         instead: dict[str, Callable[..., Any]] = {}
         if protocol is Streaming:

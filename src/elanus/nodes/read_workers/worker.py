@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Final, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Runtime
@@ -24,8 +24,6 @@ from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_reads_sing
 from elanus.nodes.read_workers.protocol import Primary
 from elanus.wal.log import Confirm, Extent, LogWriter
 from elanus.wal.worker_feed import StoredRecord
-
-T = TypeVar("T")
 
 REPORT_S: Final = 1.0
 REPORT_PAUSE_S: Final = 0.05
@@ -196,7 +194,7 @@ class LocalFirstReads:
                 return outcomes
         return await run_reads_singly(self, reads)
 
-    async def _read(
+    async def _read[T](
         self, read: ShardRead, near: Callable[[ShardRead], Awaitable[T]], owner: Callable[[ShardRead], Awaitable[T]]
     ) -> T:
         if self._near.is_serving(read.vchannel):

@@ -81,7 +81,7 @@ class FlushScheduler:
         try:
             owned = self._channels.of_shard(vchannel)
             shard = owned.channel.shard(vchannel)
-        except (ChannelNotAvailableError, QuarantinedError):
+        except ChannelNotAvailableError, QuarantinedError:
             return True  # It was dropped, has moved to another node, or is reported as quarantined.
         if not shard.committed:
             return False

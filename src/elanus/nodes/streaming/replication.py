@@ -144,7 +144,7 @@ class OwnerFollower:
         try:
             request = (await self._find_owner()).read_tail(self._channel.pchannel, self._position, wait_s)
             tail = await self._runtime.tasks.timeout(wait_s + SILENT_S, request)
-        except (ElanusError, TimeoutError):
+        except ElanusError, TimeoutError:
             await self._look_up_owner(RETRY_S)
             return None
         self._confirm(tail.applied)

@@ -119,7 +119,7 @@ class SealedSources:
         request = state.request_for(segment_ids, state.read)
         try:
             return node.start_read(request, state.filter, state.visibility, budget, growing)
-        except (SegmentNotFoundError, DeletesBehindError):
+        except SegmentNotFoundError, DeletesBehindError:
             return WaitReason.SEGMENTS  # The call brings the node up to date, or finds another.
 
     def call(self, state: ReadState, node_id: int, segment_ids: tuple[int, ...], reason: WaitReason) -> PendingRead:

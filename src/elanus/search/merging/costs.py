@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.interfaces import Compute
@@ -12,8 +12,6 @@ from elanus.model.read_limits import claim_memory
 from elanus.model.reads import Aggregation, Hits, OrderKey, QueryResult
 from elanus.search.merging.aggregate import list_state_functions
 from elanus.search.merging.reduce import merging_us
-
-T = TypeVar("T")
 
 MERGING_ADVICE: Final = "name fewer sort keys or aggregates, or ask for fewer rows or groups"
 _FIELD_KEY_BYTES: Final = 10
@@ -68,7 +66,7 @@ def estimate_merging(parts: Sequence[Hits | QueryResult], order: Sequence[OrderK
     return Cost(time_us + sorting.time_us, size_bytes + sorting.size_bytes)
 
 
-async def run_charged(
+async def run_charged[T](
     compute: Compute, memory: MemoryBudget, cost: Cost, function: Callable[..., T], *arguments: Any
 ) -> T:
     """Like `run_or_offload`, and charge the memory to the budget meanwhile. Raises as `claim_memory` does."""

@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextvars import Context, copy_context
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -36,15 +36,13 @@ from elanus.search.profiling import note_segment
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader
 
-T = TypeVar("T")
-
 Step: TypeAlias = tuple[float, Any]
 """A unit of work: its estimated cost in microseconds, and a call without arguments that may run on any thread.
 
 A step that costs more than `INLINE_US_MAX` may have a list of calls instead. They may run concurrently, and the step's
 result is the list of their results.
 """
-Steps: TypeAlias = Generator[Step, Any, T]
+type Steps[T] = Generator[Step, Any, T]
 """A generator that yields steps (cost, call), is sent the result of each call, and returns a T."""
 
 BARRIER: Final[Step] = (sys.float_info.max, None)
@@ -66,7 +64,7 @@ MISSED_SEGMENTS_MAX: Final = 256
 """The most segments that wait together for one fetch of uncached data. Each holds its row mask meanwhile."""
 
 
-class ReadPlan(msgspec.Struct, Generic[T], eq=False):
+class ReadPlan[T](msgspec.Struct, eq=False):
     """One read of some segments. It runs once.
 
     Subclasses define generators that read one segment and that merge the results. These yield their work as steps:
@@ -352,7 +350,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         return pending
 
 
-def run_together(branches: Sequence[Steps[T]]) -> Steps[list[T]]:
+def run_together[T](branches: Sequence[Steps[T]]) -> Steps[list[T]]:
     """Run several generators of steps (`branches`) in lockstep, and return the result of each.
 
     Their steps (cost, call) are combined, so that they share thread hand-offs and fetches of uncached data. At most
@@ -425,7 +423,7 @@ class Offloader:
         """Return how many threads one running plan may use: an equal share among the reads of the whole server."""
         return min(math.ceil(self._threads / max(1, self._running_count)), CORE_SHARES.count_cores_per_read())
 
-    async def run(self, plan: ReadPlan[T]) -> T:
+    async def run[T](self, plan: ReadPlan[T]) -> T:
         """Run the steps that are left, and return the result."""
         try:
             if (first := plan.current) is not plan:
@@ -499,7 +497,7 @@ class Offloader:
         results = iter(outcomes)
         return [_join(list(islice(results, len(call)))) if isinstance(call, list) else next(results) for call in calls]
 
-    async def _run_long(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def _run_long[T](self, function: Callable[..., T], *arguments: Any) -> T:
         async with self._long_steps:
             return await self._compute.run(function, *arguments)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from elanus.base.process.memory_budget import NO_BUDGET, MemoryBudget
 from elanus.expr import Filter
@@ -18,11 +17,8 @@ from elanus.search.selection import Selection
 from elanus.search.sizing import CHUNK_BYTES, SMALL_ROWS, check_response_size
 from elanus.segment.reader import Visibility
 
-P = TypeVar("P", Hits, QueryResult)
-T = TypeVar("T")
 
-
-class FilteredPlan(ReadPlan[P], kw_only=True):
+class FilteredPlan[P: (Hits, QueryResult)](ReadPlan[P], kw_only=True):
     """A read of the rows that are visible and match `filter`, which is bound against the segments' `schema`."""
 
     read: ShardRead
@@ -54,7 +50,7 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
         parts, self.parts = self.parts, {}
         return [parts[position] for position in sorted(parts)]
 
-    def run_charged(self, cost: Cost, call: Callable[[], T]) -> Steps[T]:
+    def run_charged[T](self, cost: Cost, call: Callable[[], T]) -> Steps[T]:
         """Run a step whose memory is charged to the budget. Raises as `claim_memory` does."""
         with claim_memory(self.memory, cost.size_bytes, MERGING_ADVICE):
             result: T = yield cost.time_us, call

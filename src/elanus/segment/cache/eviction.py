@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterator, Sequence
 from enum import IntEnum
 from operator import attrgetter
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from elanus.objects.block_checksums import BLOCK_BYTES
 from elanus.segment.cache.files import CachedFile, CachedSegmentFiles, Demand, Usage
@@ -71,10 +71,7 @@ class EvictionCandidate(Protocol):
     def usage(self) -> Usage: ...
 
 
-T = TypeVar("T", bound=EvictionCandidate)
-
-
-def choose_victim(
+def choose_victim[T: EvictionCandidate](
     tenants: Sequence[T],
     may_leave: Callable[[T], bool],
     now_s: float,

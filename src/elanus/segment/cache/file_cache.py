@@ -30,7 +30,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import takewhile
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from elanus.base.cache_miss import CacheMissError
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError
@@ -54,8 +54,6 @@ from elanus.segment.cache.eviction import (
 from elanus.segment.cache.files import CachedFile, CachedSegmentFiles, Demand
 from elanus.segment.cache.ledger import CacheLedger, CopyState, FileCopy, ReadAttempt
 from elanus.segment.cache.scans import ScanQueue
-
-R = TypeVar("R")
 
 PREFETCH_ROUNDS_MAX: Final = 8
 """How often a prefetch halves the cached blocks of other files to get its space, while reads fetch new ones."""
@@ -255,7 +253,7 @@ class FileCache:
         await self._changed.wait()
 
     # --- reads that wait for space ----------------------------------------------------------------------------------
-    async def read(self, files: CachedSegmentFiles, work: Callable[[], Awaitable[R]]) -> R:
+    async def read[R](self, files: CachedSegmentFiles, work: Callable[[], Awaitable[R]]) -> R:
         """See `CachedSegmentFiles.read`."""
         missed: dict[CachedFile[Any], set[int]] = {}
         used: list[CachedFile[Any]] = []

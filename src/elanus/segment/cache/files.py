@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol, TypeAlias
 
 from elanus.base.cache_miss import CacheMissError
 from elanus.base.thresholds import Thresholds
@@ -16,14 +16,11 @@ from elanus.model.segment import FileRef
 from elanus.objects.block_checksums import BlockVerifier, body_bytes
 from elanus.objects.sparse_copy import SparseCopy
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 HALF_LIFE_S: Final = 600.0
 """Half-life of a file's use count."""
 
-Opener = Callable[[memoryview], Awaitable[T]]
-LazyOpener = Callable[[memoryview, BlockVerifier], Awaitable[T]]
+type Opener[T] = Callable[[memoryview], Awaitable[T]]
+type LazyOpener[T] = Callable[[memoryview, BlockVerifier], Awaitable[T]]
 Demand: TypeAlias = "Mapping[CachedFile[Any], set[int] | None]"
 """Files to open, each with the blocks to fetch, or None for all."""
 
@@ -55,7 +52,7 @@ class Usage:
         return self._count * math.exp2((self.last_s - now_s) / HALF_LIFE_S)
 
 
-class CachedFile(Generic[T]):
+class CachedFile[T]:
     """One file of a segment. Threads may use `get`, `request`, `value` and `absent_bytes`."""
 
     __slots__ = (
@@ -175,7 +172,7 @@ class SegmentFileCache(Protocol):
     @property
     def is_limited(self) -> bool: ...
     def opens_sparse(self, file: CachedFile[Any]) -> bool: ...
-    async def read(self, files: CachedSegmentFiles, work: Callable[[], Awaitable[R]]) -> R: ...
+    async def read[R](self, files: CachedSegmentFiles, work: Callable[[], Awaitable[R]]) -> R: ...
     async def warm(self, files: CachedSegmentFiles, demand: Demand) -> None: ...
     def evict(self, file: CachedFile[Any]) -> None: ...
     def retire(self, file: CachedFile[Any]) -> None: ...
@@ -194,7 +191,7 @@ class CachedSegmentFiles:
         self.was_read = False
         """Whether a client's read has started with this segment."""
 
-    def add(
+    def add[T](
         self, ref: FileRef, open: Opener[T], *, stays: bool = False, open_lazily: LazyOpener[T] | None = None
     ) -> CachedFile[T]:
         """Register a file, to be fetched on first use. `open` turns its bytes into the value that readers get.
@@ -222,7 +219,7 @@ class CachedSegmentFiles:
             if file.ref == ref:
                 self.file_cache.evict(file)
 
-    async def read(self, work: Callable[[], Awaitable[R]]) -> R:
+    async def read[R](self, work: Callable[[], Awaitable[R]]) -> R:
         """Return the result of `work`, rerunning it after each miss of a file or of blocks.
 
         `work` may read any file of the segment, but must not await another `read`. Raises CorruptedError,

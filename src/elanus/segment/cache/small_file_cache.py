@@ -8,18 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.base.limits import KIB
-
-T = TypeVar("T")
 
 CACHED_FILE_BYTES_MAX: Final = 16 * KIB
 CACHED_FILES_MAX: Final = 128
 """Cached files per decoder; each is at most `CACHED_FILE_BYTES_MAX` long."""
 
 
-def cache_small_files(decode: Callable[[bytes | memoryview], T]) -> Callable[[bytes | memoryview], T]:
+def cache_small_files[T](decode: Callable[[bytes | memoryview], T]) -> Callable[[bytes | memoryview], T]:
     """Wrap `decode` so that its results for small files are cached. Exceptions are not cached."""
     cached = lru_cache(maxsize=CACHED_FILES_MAX)(decode)
 

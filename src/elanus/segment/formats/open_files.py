@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Generic, NoReturn, Protocol, TypeVar
+from typing import NoReturn, Protocol
 
 from elanus.base.errors import InvariantError
 from elanus.index.columns.whole_query_scan import ScoredVectors
@@ -13,11 +13,8 @@ from elanus.model.schema import FieldSchema
 from elanus.segment.formats.mapped_column import MappedColumn, MappedVectors
 from elanus.segment.vector_columns import searchable
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
-
-class FileHandle(Protocol[T_co]):
+class FileHandle[T](Protocol):
     """A handle to an opened file that may not be resident."""
 
     @property
@@ -26,11 +23,11 @@ class FileHandle(Protocol[T_co]):
         ...
 
     @property
-    def value(self) -> T_co | None:
+    def value(self) -> T | None:
         """The opened file, or None if it is not resident. Does not count as a use."""
         ...
 
-    def get(self) -> T_co:
+    def get(self) -> T:
         """Return the opened file. Raises `cache.files.FileNotResidentError` if it is not resident."""
         ...
 
@@ -39,7 +36,7 @@ class FileHandle(Protocol[T_co]):
         ...
 
 
-class ResidentFile(Generic[T]):
+class ResidentFile[T]:
     """A handle to a file that is always resident."""
 
     __slots__ = ("value",)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 import numpy as np
@@ -23,8 +23,6 @@ from elanus.model.columns import Batch, Column
 from elanus.model.errors import BadParameterError, CollectionNotFoundError, DeletesBehindError
 from elanus.nodes.protocols.call_traits import reads
 from elanus.nodes.protocols.transport import ProcessGoneError, Transport
-
-T = TypeVar("T")
 
 
 class Network(Protocol):

@@ -140,7 +140,7 @@ class _AppendFile:
         try:
             with self._alive(), self._disk.call("sync", self._path):
                 content.synced, content.synced_ahead = content.end, bytes(content.data[content.end :])
-        except (StorageError, DiskFullError):
+        except StorageError, DiskFullError:
             if start < content.end != content.synced:
                 content.lost.append((start, content.end))
                 content.synced, content.synced_ahead = content.end, content.synced_ahead[content.end - start :]

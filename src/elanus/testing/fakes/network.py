@@ -7,14 +7,12 @@ partition also loses the replies of in-flight calls.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from elanus.base.errors import ElanusError, ReplyLostError, UnavailableError
 from elanus.base.runtime.interfaces import Job, Tasks
 from elanus.nodes.protocols.codec import RoleCall, methods, through_codec
 from elanus.nodes.protocols.transport import ProcessGoneError
-
-T = TypeVar("T")
 
 
 class Network:
@@ -70,13 +68,13 @@ class MemoryTransport:
         self._borders = {}
         return self._network.listen(self)
 
-    def behind_codec(self, protocol: type[T]) -> T:
+    def behind_codec[T](self, protocol: type[T]) -> T:
         """Return the role served here, wrapped in the codec."""
         if protocol not in self._borders:
             self._borders[protocol] = through_codec(self.offered[protocol], protocol)
         return cast("T", self._borders[protocol])
 
-    def connect(self, address: str, protocol: type[T]) -> T:
+    def connect[T](self, address: str, protocol: type[T]) -> T:
         kind: Any = protocol
         return cast("T", _Client({name: self._call(address, method, kind) for name, method in methods(kind).items()}))
 

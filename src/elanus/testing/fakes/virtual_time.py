@@ -11,13 +11,11 @@ import asyncio
 import random
 import selectors
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from elanus.base.runtime.interfaces import Files, Runtime
 from elanus.base.runtime.tasks import LoopTasks, OnFailure
 from elanus.testing.fakes.disk import ForgettingDisk
-
-T = TypeVar("T")
 
 EPOCH_MS: Final = 1_750_000_000_000
 """The wall-clock time at which every virtual run starts."""
@@ -95,7 +93,7 @@ class InlineCompute:
     def __init__(self, seed: int) -> None:
         self._generator = random.Random(seed)
 
-    async def run(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: Any) -> T:
         await self._give_way()
         result = function(*arguments)
         await self._give_way()
@@ -134,7 +132,7 @@ def virtual_runtime(seed: int = 0, *, files: Files | None = None, on_failure: On
     )
 
 
-def run(main: Callable[[Runtime], Awaitable[T]], seed: int = 0, *, files: Files | None = None) -> T:
+def run[T](main: Callable[[Runtime], Awaitable[T]], seed: int = 0, *, files: Files | None = None) -> T:
     """Run `main(runtime)` in virtual time.
 
     A spawned task's unexpected failure is raised at the end, or as soon as it causes a deadlock.

@@ -17,7 +17,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final, Protocol, TypeVar, cast
+from typing import Final, Protocol, cast
 
 from elanus.app.server.roles import MakeRoles, ProcessContext, RoleBoundary, Roles, no_boundary
 from elanus.app.server.standalone_roles import NODE_ID as NODE_ID
@@ -47,8 +47,6 @@ from elanus.testing.harness.options import Options as Options
 from elanus.testing.harness.options import Parts as Parts
 from elanus.testing.history import LogHistory, ObjectHistory, RecordingLog, RecordingObjects
 from elanus.wal.log import Log
-
-T = TypeVar("T")
 
 LASTS_S_MAX: Final = 900.0
 """The time limit of a scenario on its own clock. In virtual time, this ends a wait that never completes."""
@@ -327,7 +325,7 @@ def raise_unexpected(world: World) -> None:
             raise AssertionError(f"task {name} died") from error
 
 
-async def outcome(call: Awaitable[T]) -> T | ElanusError:
+async def outcome[T](call: Awaitable[T]) -> T | ElanusError:
     """Return a call's result, or the `ElanusError` it raised."""
     try:
         return await call

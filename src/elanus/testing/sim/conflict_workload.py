@@ -37,7 +37,7 @@ class ConflictWorker(Worker):
             kind = self._rng.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
             try:
                 await getattr(self, f"do_{kind}")()
-            except (ElanusError, UnknownOutcome):
+            except ElanusError, UnknownOutcome:
                 await self._site.sleep(self._rng.random() * 0.1)
             await self._site.sleep(self._rng.random() * THINK_S_MAX)
 

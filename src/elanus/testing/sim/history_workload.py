@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from elanus.base.errors import ElanusError
 from elanus.model.errors import CollectionNotFoundError, SnapshotNotFoundError
@@ -22,8 +22,6 @@ from elanus.model.timestamp import physical_ms
 from elanus.model.types import SnapshotRestoreState
 from elanus.testing.client import Client, rows
 from elanus.testing.sim.workload import THINK_S_MAX, Load, Record, Site, UnknownOutcome, Worker, WrongResult
-
-T = TypeVar("T")
 
 COLLECTION: Final = "history"
 KEY_COUNT: Final = 6
@@ -60,7 +58,7 @@ class HistoryWorker(Worker):
             for kind in self._rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=OPERATIONS):
                 try:
                     await getattr(self, f"do_{kind}")()
-                except (ElanusError, UnknownOutcome):
+                except ElanusError, UnknownOutcome:
                     await self._site.sleep(RETRY_S)
                 await self._site.sleep(self._rng.random() * THINK_S_MAX)
             if not remaining:
@@ -123,9 +121,9 @@ class HistoryWorker(Worker):
             with suppress(SnapshotNotFoundError):
                 await proxy.drop_snapshot(SnapshotRequest(collection=one.collection, name=one.name))
 
-    async def _insist(self, kind: str, call: Callable[[], Awaitable[T]]) -> T:
+    async def _insist[T](self, kind: str, call: Callable[[], Awaitable[T]]) -> T:
         while True:
             try:
                 return await self._call(kind, call(), "")
-            except (ElanusError, UnknownOutcome):
+            except ElanusError, UnknownOutcome:
                 await self._site.sleep(RETRY_S)

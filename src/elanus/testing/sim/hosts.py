@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from elanus.base.errors import DiskFullError, StorageError
 from elanus.base.runtime.interfaces import Runtime
@@ -15,8 +15,6 @@ from elanus.testing.fakes.disk import ForgettingDisk, Point
 from elanus.testing.fakes.virtual_time import EPOCH_MS, SeededRandom
 from elanus.testing.sim.loop import Incarnation, current_incarnation, nap
 from elanus.testing.sim.trace import Trace
-
-T = TypeVar("T")
 
 OnExit = Callable[["Host", str, BaseException], None]
 _SYNC_S_MAX: Final = 0.004
@@ -46,7 +44,7 @@ class SimCompute:
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
 
-    async def run(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: Any) -> T:
         await asyncio.sleep(0)
         result = function(*arguments)
         if self._rng.random() < 0.5:
@@ -58,7 +56,7 @@ class SimCompute:
     run_low_priority = run
     run_aside = run
 
-    async def run_io(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def run_io[T](self, function: Callable[..., T], *arguments: Any) -> T:
         await nap(self._rng.random() * _DISK_S_MAX)
         result = function(*arguments)
         await nap(self._rng.random() * _SYNC_S_MAX)

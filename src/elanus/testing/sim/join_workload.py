@@ -61,7 +61,7 @@ class JoinWorker(Worker):
         while self._site.now_s() < end_s:
             try:
                 await step()
-            except (ElanusError, UnknownOutcome):
+            except ElanusError, UnknownOutcome:
                 await self._site.sleep(POLL_S)
             await self._site.sleep(POLL_S)
 

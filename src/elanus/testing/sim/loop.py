@@ -83,7 +83,7 @@ class Nap:
         self._handle: Handle | None = None
         self._wake: tuple[Callable[[Any], object], contextvars.Context] | None = None
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         self._asyncio_future_blocking = True
         yield self
         self.result()

@@ -17,7 +17,7 @@ import random
 import zlib
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from elanus.base.errors import ElanusError, InvariantError, ReplyLostError, UnavailableError
 from elanus.nodes.protocols.call_traits import Effect
@@ -26,8 +26,6 @@ from elanus.nodes.protocols.transport import ProcessGoneError
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.loop import Incarnation, State, current_incarnation
 from elanus.testing.sim.trace import Trace
-
-T = TypeVar("T")
 
 LATENCY_S_MIN: Final = 0.0002
 LATENCY_S_MAX: Final = 0.0015
@@ -303,7 +301,7 @@ class SimTransport:
         self._network.serve(self._host, offered, address)
         return address
 
-    def connect(self, address: str, protocol: type[T]) -> T:
+    def connect[T](self, address: str, protocol: type[T]) -> T:
         """Return a stub whose calls go through the codec and the network."""
         return cast("T", _Remote(self._network, self._host, address, protocol))
 

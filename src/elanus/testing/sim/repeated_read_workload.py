@@ -98,7 +98,7 @@ class RepeatedReadWorker(Worker):
         for kind in self._rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=self._load.changes):
             try:
                 await getattr(self, f"do_{kind}")()
-            except (ElanusError, UnknownOutcome):
+            except ElanusError, UnknownOutcome:
                 await self._site.sleep(RETRY_S)
             await self._site.sleep(self._rng.random() * THINK_S_MAX)
         self._is_changing = False

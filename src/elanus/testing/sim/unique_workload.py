@@ -39,7 +39,7 @@ class UniqueKeysWorker(Worker):
         for kind in self._rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=OPERATIONS):
             try:
                 await getattr(self, f"do_{kind}")()
-            except (ElanusError, UnknownOutcome):
+            except ElanusError, UnknownOutcome:
                 await self._site.sleep(self._rng.random() * 0.1)
             await self._site.sleep(self._rng.random() * THINK_S_MAX)
 

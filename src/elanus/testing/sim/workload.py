@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -28,8 +28,6 @@ from elanus.testing.client import ID, VALUE, VECTOR, Client, Row
 from elanus.testing.history import GuaranteeViolation
 from elanus.testing.sim.linearizability import ClientHistory, Read, Write
 from elanus.testing.sim.trace import Trace
-
-R = TypeVar("R")
 
 CALL_S: Final = 30.0
 COUNTS_MAX: Final = 5
@@ -150,7 +148,7 @@ class Worker:
         self._values = number << 20
 
     # --- calls ------------------------------------------------------------------------------------------------------
-    async def _call(self, kind: str, call: Awaitable[R], reported: object) -> R:
+    async def _call[R](self, kind: str, call: Awaitable[R], reported: object) -> R:
         """Await a call.
 
         Raises `ElanusError` if it was rejected without effect, or `UnknownOutcome` if the outcome is unknown.
@@ -186,7 +184,7 @@ class Worker:
             kind = self._rng.choices(list(weights), list(weights.values()))[0]
             try:
                 await getattr(self, f"do_{kind}")()
-            except (ElanusError, UnknownOutcome):
+            except ElanusError, UnknownOutcome:
                 await self._site.sleep(self._rng.random() * 0.1)
             await self._site.sleep(self._rng.random() * THINK_S_MAX)
 
@@ -352,7 +350,7 @@ class Worker:
             try:
                 await self._call("load", self._client.load(replicas=self._load.replicas), "")
                 return
-            except (ElanusError, UnknownOutcome):
+            except ElanusError, UnknownOutcome:
                 await self._site.sleep(0.2)
 
     async def do_balance(self) -> None:

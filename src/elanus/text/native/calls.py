@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, ParamSpec, TypeVar
 
 from elanus.base.errors import check
 from elanus.text.native import KERNEL
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-class KernelCall(Generic[P, R]):
+class KernelCall[**P, R]:
     """A function that needs the text kernel. `reference` is its equivalent NumPy fallback."""
 
     def __init__(self, body: Callable[P, R], reference: Callable[P, R]) -> None:
@@ -42,6 +38,6 @@ class KernelCall(Generic[P, R]):
         return self.now(*args, **kwargs)
 
 
-def with_fallback(reference: Callable[P, R]) -> Callable[[Callable[P, R]], KernelCall[P, R]]:
+def with_fallback[**P, R](reference: Callable[P, R]) -> Callable[[Callable[P, R]], KernelCall[P, R]]:
     """Decorate a function that calls the kernel as a `KernelCall` with the NumPy fallback `reference`."""
     return lambda body: KernelCall(body, reference)

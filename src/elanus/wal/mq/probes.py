@@ -31,7 +31,7 @@ class BrokerProbes:
         """Doubt the channel if the block fails in a way that the broker could explain, or its caller stops waiting."""
         try:
             yield
-        except (StorageError, OutcomeUnknownError, asyncio.CancelledError):
+        except StorageError, OutcomeUnknownError, asyncio.CancelledError:
             self._doubted.add(pchannel)
             raise
 

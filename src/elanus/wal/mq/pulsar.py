@@ -24,7 +24,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, UnavailableError, suppress_transient
 from elanus.base.limits import GIB, MIB
@@ -36,8 +36,6 @@ from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import FirstMessage, Offset
 from elanus.wal.mq.pulsar_admin import PulsarAdmin, read_token
 from elanus.wal.mq.pulsar_settings import PulsarLocation
-
-T = TypeVar("T")
 
 MESSAGE_BYTES_MAX: Final = 1 * MIB
 """Below Pulsar's own limit, which is 5 MiB by default."""
@@ -343,7 +341,7 @@ class _Client:
         except self._pulsar.PulsarException as error:
             raise StorageError(f"{reader.topic()}: {error}") from None
 
-    async def run(self, function: Callable[[], T], topic: str) -> T:
+    async def run[T](self, function: Callable[[], T], topic: str) -> T:
         """Run a blocking library call on an I/O thread. Raises StorageError."""
         try:
             return await self._runtime.compute.run_io(function)
@@ -363,7 +361,7 @@ class _Client:
             return StorageError(f"{topic}: rejects messages of {MESSAGE_BYTES_MAX} bytes: raise maxMessageSize")
         return OutcomeUnknownError(f"{topic}: {result.name}")
 
-    async def _create(self, topic: str, create: Callable[[], T]) -> T:
+    async def _create[T](self, topic: str, create: Callable[[], T]) -> T:
         deadline_s = self._runtime.clock.monotonic_s() + CREATE_WITHIN_S
         backoff = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         attempt = partial(self.run, create, topic)

@@ -209,7 +209,7 @@ def read_token(runtime: Runtime, location: PulsarLocation) -> str:
         return location.token
     try:
         return runtime.files.read(location.token_file).decode().strip()
-    except (OSError, ElanusError, UnicodeDecodeError):
+    except OSError, ElanusError, UnicodeDecodeError:
         return ""
 
 

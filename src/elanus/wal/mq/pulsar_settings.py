@@ -98,7 +98,7 @@ def _identity(plugin: str, parameters: str) -> dict[str, str]:
         try:
             found = msgspec.json.decode(parameters, type=dict[str, str])
             return {"user": found["userId"], "password": found["password"]}
-        except (msgspec.DecodeError, KeyError):
+        except msgspec.DecodeError, KeyError:
             raise ValueError('authParams for basic is {"userId": "…", "password": "…"}') from None
     raise ValueError(
         f"authPlugin={plugin} is not served: use AuthenticationToken, AuthenticationTls or AuthenticationBasic"

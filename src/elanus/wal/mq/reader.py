@@ -82,7 +82,7 @@ class EntryAssembler:
         return Entry(Position(claim.term, first_sequence, 0), self._offset, tuple(self._bodies))
 
 
-async def messages_through(topic: Topic, start: Offset, last: Offset) -> AsyncGenerator[tuple[Offset, bytes], None]:
+async def messages_through(topic: Topic, start: Offset, last: Offset) -> AsyncGenerator[tuple[Offset, bytes]]:
     """Yield the messages from `start` to the existing `last`, inclusive. Raises TruncatedError or StorageError."""
     reader = topic.read(start)
     try:
@@ -96,9 +96,7 @@ async def messages_through(topic: Topic, start: Offset, last: Offset) -> AsyncGe
         await reader.close()
 
 
-async def entries_through(
-    topic: Topic, standing: FencingState, start: Offset, last: Offset
-) -> AsyncGenerator[Entry, None]:
+async def entries_through(topic: Topic, standing: FencingState, start: Offset, last: Offset) -> AsyncGenerator[Entry]:
     """Yield the complete entries between two offsets."""
     counting = EntryAssembler(topic.name, standing)
     async with aclosing(messages_through(topic, start, last)) as messages:

@@ -11,7 +11,7 @@ A refusal is the same whether or not the object exists.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -48,8 +48,6 @@ from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
 from elanus.wire.auth.authenticate import Authenticator
 from elanus.wire.rpc_spec import Call, RequiredPrivilege, visible_jobs
-
-C = TypeVar("C", bound=CollectionRequest)
 
 _ADDING: Final = RequiredPrivilege("AddCollectionField", ("collection",))
 _ID_FIELDS: Final = {"collection": "authorized_id", "alias": "authorized_alias_id"}
@@ -147,7 +145,7 @@ class AccessGate:
         if not visible_jobs(self._known.rights(), user, jobs):
             raise CallerError(f"permission deny: {user} may cancel no job with the id {job_id}")
 
-    async def _check_also(self, user: str, privilege: str, request: C) -> C:
+    async def _check_also[C: CollectionRequest](self, user: str, privilege: str, request: C) -> C:
         """Check a second privilege on the collection that the call was authorized for."""
         checked_id = request.authorized_id
         name = "" if checked_id else request.collection
@@ -255,7 +253,7 @@ class AccessGate:
             else:
                 (restored,) = await self._known.snapshot_restores(request)
                 database, collection_id = restored.database, restored.source_id
-        except (BadParameterError, DatabaseNotFoundError, ImportFailedError):  # There is no such job.
+        except BadParameterError, DatabaseNotFoundError, ImportFailedError:  # There is no such job.
             return self._known.rights().allows(user, privilege, request.database or DEFAULT_DATABASE, ANY)
         home, name = "", ""
         if collection_id:

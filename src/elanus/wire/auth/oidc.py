@@ -86,7 +86,7 @@ class OidcVerifier:
             try:
                 # PyJWT verifies only the signature: it would compare times with a clock that is not the injected one.
                 payload = jwt.PyJWS().decode(token, key, ALGORITHMS)
-            except (jwt.PyJWTError, TypeError):  # TypeError: the key is for another algorithm.
+            except jwt.PyJWTError, TypeError:  # TypeError: the key is for another algorithm.
                 continue
             return _map_claims(_parse_claims(payload), self._options, self._runtime.clock.now_ms())
         raise LoginFailure(LoginReason.BAD_SIGNATURE, _UNPROVEN_TEXT)
@@ -117,7 +117,7 @@ def parse_keys(key_set: str) -> list[Any]:
 def _parse_claims(payload: bytes) -> dict[str, Any]:
     try:
         claims = json.loads(payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         claims = None
     if not isinstance(claims, dict):
         raise LoginFailure(LoginReason.MALFORMED, _UNPROVEN_TEXT)

@@ -64,9 +64,7 @@ async def started(caller: RestCaller, name: str, module: str) -> AsyncIterator[J
         yield Job(worker)
 
 
-async def pages(
-    caller: RestCaller, query: QueryRequest, key: str, share: float = 1.0
-) -> AsyncGenerator[QueryReply, None]:
+async def pages(caller: RestCaller, query: QueryRequest, key: str, share: float = 1.0) -> AsyncGenerator[QueryReply]:
     """Yield the query's rows in primary key order, all read at one timestamp. `share` selects a random sample."""
     strong = Consistency(ConsistencyLevel.STRONG)
     pinning = replace(

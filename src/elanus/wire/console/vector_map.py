@@ -60,6 +60,6 @@ async def _metric_of(caller: RestCaller, body: MapBody) -> str:
     request = IndexRequest(database=caller.database_of(body), collection=body.collection_name, field=body.field)
     try:
         indexes = await caller.perform("DescribeIndex", request)
-    except (NoIndexError, NotPermittedError):
+    except NoIndexError, NotPermittedError:
         return ""
     return next((str(one.params.get("metric_type", "")) for one in indexes if one.field_name == body.field), "")

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -20,7 +20,6 @@ from elanus.wire.request_size import Estimate
 from elanus.wire.rpc_spec import Call
 from elanus.wire.status import missing_collection_text
 
-T = TypeVar("T")
 JSON_BYTE_US: Final = 0.02
 """Cost per byte of converting JSON to values or columns, or back."""
 
@@ -129,7 +128,7 @@ class RestCaller:
             raise NoCollectionError(missing_collection_text(request)) from error
         return reply
 
-    async def converted(self, size_bytes: int, function: Callable[..., T], *arguments: Any) -> T:
+    async def converted[T](self, size_bytes: int, function: Callable[..., T], *arguments: Any) -> T:
         """Run a conversion of `size_bytes` of JSON, off the event loop if it is large."""
         return await run_or_offload(self.compute, JSON_BYTE_US * size_bytes, function, *arguments)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -13,7 +13,6 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
 from elanus.wire.rest import bodies as b
 
-T = TypeVar("T")
 _OPERATIONS: Final = {
     "REPLACE": FieldOperation.REPLACE,
     "ARRAY_APPEND": FieldOperation.APPEND,
@@ -42,7 +41,7 @@ def condition_of(body: b.UpsertBody) -> WriteCondition | None:
     )
 
 
-def _named(known: Mapping[str, T], what: str, name: str) -> T:
+def _named[T](known: Mapping[str, T], what: str, name: str) -> T:
     if name not in known:
         raise BadParameterError(f"unknown {what}", expected=", ".join(known), actual=name)
     return known[name]

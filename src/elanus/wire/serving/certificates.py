@@ -80,7 +80,7 @@ class Certificates:
     def _content(self, path: str) -> bytes:
         try:
             return self._runtime.files.read(path, 0, FILE_BYTES_MAX) if path else b""
-        except (FileNotFoundError, StorageError):
+        except FileNotFoundError, StorageError:
             return b""
 
     def _load(self, seen: tuple[bytes, ...]) -> LoadedCertificate:

@@ -33,7 +33,7 @@ def respond(request: bytes) -> bytes:
         result = _result(protobuf.fields(request))
     except KeyError:
         result = chunk(_ERROR, integer(1, _NOT_FOUND) + chunk(2, b"no such file, symbol or extension"))
-    except (CorruptedError, UnicodeDecodeError):
+    except CorruptedError, UnicodeDecodeError:
         raise GrpcError(Status.INVALID_ARGUMENT, "the reflection request cannot be parsed") from None
     return chunk(_ORIGINAL_REQUEST, request) + result
 

@@ -6,13 +6,11 @@ from base64 import b64encode
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from hmac import compare_digest
-from typing import Final, TypeVar
+from typing import Final
 
 from elanus.http.application import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site
 from elanus.http.grpc import Status
 from elanus.http.headers import Headers
-
-T = TypeVar("T")
 
 REFUSAL: Final = "this embedded server needs its secret: use the URI from elanus.address(), and pass no other token"
 
@@ -26,7 +24,7 @@ def require_token(site: Site, token: str, *others: str) -> Site:
     def is_admitted(headers: Headers) -> bool:
         return any(compare_digest(value, form) for name, value in headers if name == b"authorization" for form in forms)
 
-    def guarded(handler: Callable[[bytes, GrpcCall], Awaitable[T]]) -> Callable[[bytes, GrpcCall], Awaitable[T]]:
+    def guarded[T](handler: Callable[[bytes, GrpcCall], Awaitable[T]]) -> Callable[[bytes, GrpcCall], Awaitable[T]]:
         async def checked(data: bytes, call: GrpcCall) -> T:
             if not is_admitted(call.headers):
                 raise GrpcError(Status.UNAUTHENTICATED, REFUSAL)

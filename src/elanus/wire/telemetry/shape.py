@@ -76,7 +76,7 @@ def _options(params: Mapping[str, str]) -> dict[str, Any]:
 def _search_parameters(text: str) -> dict[str, float]:
     try:
         provided = msgspec.json.decode(text, type=dict[str, Any])
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return {}
     found = {name: provided.get(name) for name in _SEARCH_PARAMETERS}
     return {name: one for name, one in found.items() if isinstance(one, int | float) and abs(one) < 1 << 53}

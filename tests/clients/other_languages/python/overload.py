@@ -37,7 +37,7 @@ def repeat(call: Callable[[MilvusClient], object], client: MilvusClient) -> None
     while True:
         try:
             outcome = call(client)
-        except (MilvusException, grpc.RpcError):
+        except MilvusException, grpc.RpcError:
             outcome = "error"
         os.write(1, f"outcome {call.__name__} {outcome}\n".encode())
         time.sleep(0.01)

@@ -17,7 +17,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import wraps
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -40,11 +40,7 @@ from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
 from elanus.nodes.coordinator.metadata.ddl_intents import AlterSchema
 
-S = TypeVar("S", bound="Service")
-Q = TypeVar("Q")
-A = TypeVar("A")
-R = TypeVar("R")
-Call = Callable[[S, Q], Coroutine[Any, Any, None]]
+type Call[S: Service, Q] = Callable[[S, Q], Coroutine[Any, Any, None]]
 
 OWNER_WAIT_S: Final = 1.0
 
@@ -176,7 +172,7 @@ class Service:
         return self.ddl.leader
 
 
-async def run_shielded(leader: Leader, steps: Coroutine[Any, Any, R], name: str) -> R:
+async def run_shielded[R](leader: Leader, steps: Coroutine[Any, Any, R], name: str) -> R:
     """Run `steps` in a separate task and wait for it; cancelling the caller only ends the wait."""
     outcome: asyncio.Future[R] = create_detached_future()
 
@@ -197,7 +193,7 @@ async def run_shielded(leader: Leader, steps: Coroutine[Any, Any, R], name: str)
     return outcome.result()
 
 
-def uninterrupted(call: Call[S, Q]) -> Call[S, Q]:
+def uninterrupted[S: Service, Q](call: Call[S, Q]) -> Call[S, Q]:
     """Make a service method run to completion even if its caller is cancelled."""
 
     @wraps(call)
@@ -220,7 +216,7 @@ async def confirm_on_rejection(leader: Leader) -> AsyncIterator[None]:
         raise
 
 
-def confirmed(call: Callable[..., Coroutine[Any, Any, A]]) -> Callable[..., Coroutine[Any, Any, A]]:
+def confirmed[A](call: Callable[..., Coroutine[Any, Any, A]]) -> Callable[..., Coroutine[Any, Any, A]]:
     """Make a service method verify leadership before it replies or refuses."""
 
     @wraps(call)

@@ -81,7 +81,7 @@ class Health(Service):
             return await leader.tasks.timeout(
                 NODE_CALL_S_MAX, leader.channels.call_node(node_id, lambda node: node.conditions())
             )
-        except (ElanusError, TimeoutError):
+        except ElanusError, TimeoutError:
             return ()
 
     def _named(self, condition: Condition) -> Condition:

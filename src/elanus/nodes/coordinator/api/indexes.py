@@ -185,7 +185,7 @@ async def _built_rows(leader: Leader, index: IndexDefinition) -> int:
     async def request(monitor: ProcessMonitoring) -> int:
         try:
             report = await leader.tasks.timeout(PROGRESS_CALL_S_MAX, monitor.process_report())
-        except (ElanusError, TimeoutError):
+        except ElanusError, TimeoutError:
             return 0
         return report.built_rows.get(index.index_id, 0)
 

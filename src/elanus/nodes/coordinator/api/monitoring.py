@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -43,9 +43,6 @@ from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
 from elanus.nodes.protocols.monitoring import ProcessMonitoring, ProcessReport, ShardUsage, WalUsage
 from elanus.nodes.protocols.transport import NotOfferedError
-
-N = TypeVar("N")
-T = TypeVar("T")
 
 NODE_CALL_S_MAX: Final = 2.0
 """A node that takes longer to answer is reported as silent."""
@@ -150,7 +147,7 @@ class StoreMonitor(Service):
             raise UnavailableError(f"the log level is set, except on the nodes {sorted(silent)}, which did not answer")
 
     # --- asking the nodes -------------------------------------------------------------------------------------------
-    async def _call_nodes(
+    async def _call_nodes[T, N](
         self, nodes: Mapping[int, N], call: Callable[[N], Coroutine[Any, Any, T]], older: T
     ) -> dict[int, T]:
         """Return the answers of the nodes that gave one in time. `older` stands for a release without the call."""
@@ -161,7 +158,7 @@ class StoreMonitor(Service):
                 responses[node_id] = await tasks.timeout(NODE_CALL_S_MAX, call(node))
             except NotOfferedError:
                 responses[node_id] = older
-            except (ElanusError, TimeoutError):
+            except ElanusError, TimeoutError:
                 return
 
         await asyncio.gather(*(request(node_id, node) for node_id, node in list(nodes.items())))

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -44,8 +44,6 @@ from elanus.nodes.coordinator.backup.store_settings import with_resource_groups,
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.backup import PinnedBackupPoint
 from elanus.nodes.protocols.contracts import ShardStatus
-
-T = TypeVar("T")
 
 SHARDS_AT_ONCE: Final = 64
 FLUSH_S_MAX: Final = 600.0
@@ -155,7 +153,7 @@ async def flush_briefly(leader: Leader, collection: Collection, seconds: float) 
     return min((max(1, timestamp) for timestamp in behind), default=0)
 
 
-async def _with_timeout(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]) -> T:
+async def _with_timeout[T](leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]) -> T:
     try:
         return await leader.context.runtime.tasks.timeout(seconds, steps)
     except TimeoutError:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -17,8 +17,6 @@ from elanus.model.row_policies import Tags
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import DDL_BYTES_MAX
-
-Past = TypeVar("Past", PastDefinition, PastNames)
 
 PAST_BYTES_MAX: Final = 64 * KIB
 """For one collection's past definitions, and again for its past names: a few hundred ordinary ones."""
@@ -65,7 +63,9 @@ def retain_names(leader: Leader, record: Collection, timestamp: int) -> Collecti
     return replace(record, past_names=retained, names_from=names_from)
 
 
-def _forget_oldest(versions: Sequence[Past], others: Collection, purge_ms: int) -> tuple[tuple[Past, ...], int]:
+def _forget_oldest[Past: (PastDefinition, PastNames)](
+    versions: Sequence[Past], others: Collection, purge_ms: int
+) -> tuple[tuple[Past, ...], int]:
     """Return the versions to store beside the record's `others`, and when the last forgotten one ended, or 0."""
     bytes_max = min(PAST_BYTES_MAX, (DDL_BYTES_MAX - len(encode(others))) // 2)
     retained = list(versions)

@@ -26,7 +26,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import permutations
 from types import MappingProxyType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from elanus.base.errors import Action, ElanusError, UnavailableError, suppress_transient
 from elanus.base.runtime.backoff import Backoff
@@ -39,8 +39,6 @@ from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S, StreamingP
 from elanus.nodes.coordinator.balance.write_load import MEASURE_S, WriteLoad, spread_writes
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.protocols.contracts import Streaming
-
-T = TypeVar("T")
 
 RETRY_S: Final = 0.5
 RETRY_S_MAX: Final = 4.0
@@ -213,7 +211,7 @@ class ChannelAssigner:
         """Return the term under which the channel is open for writes, or 0 if it is not known to be open."""
         return self._terms[pchannel] if pchannel in self.owners and pchannel not in self._needing_term else 0
 
-    async def call_owner(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+    async def call_owner[T](self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """Call a channel's owner. Raises UnavailableError if it has none, ReplyLostError if the owner leaves."""
         node_id = self.owners.get(pchannel, 0)
         return await self._peers.call_while_member(self._context.runtime.tasks, node_id, call(self.owner_of(pchannel)))
@@ -229,7 +227,7 @@ class ChannelAssigner:
         owner = self.owners.get(pchannel)
         return () if owner is None else (owner, *sorted(self.followers[pchannel] - {owner}))
 
-    async def call_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+    async def call_node[T](self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """Like `call_owner`, but call the streaming node with this id."""
         node = self._peers.streaming.get(node_id)
         if node is None:

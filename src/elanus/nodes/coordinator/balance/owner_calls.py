@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Set
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from elanus.model.channel import pchannel_of
 from elanus.nodes.protocols.contracts import ShardStatus, ShardWrite, Streaming, WriteReply
-
-T = TypeVar("T")
 
 
 class Owners(Protocol):
@@ -22,11 +20,11 @@ class Owners(Protocol):
         """Record that a follower has stopped serving the channel."""
         ...
 
-    async def call_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+    async def call_node[T](self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """Like `call_owner`, but call the streaming node with this id."""
         ...
 
-    async def call_owner(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+    async def call_owner[T](self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """Call a channel's owner. Raises UnavailableError if it has none, ReplyLostError if the owner leaves."""
         ...
 

@@ -74,6 +74,6 @@ class StreamingProbe:
             await self._runtime.tasks.timeout(UNREACHED_S, self._ping(node_id, node))
         except OverloadedError:
             pass  # That is an answer too.
-        except (ElanusError, TimeoutError):
+        except ElanusError, TimeoutError:
             return
         self._responded_s[node_id] = self._runtime.clock.monotonic_s()

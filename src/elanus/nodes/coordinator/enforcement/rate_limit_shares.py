@@ -60,5 +60,5 @@ class RateLimitShares:
 async def _send_share(proxy: ProxyCache, part: int, *, grows: bool) -> int:
     try:
         return await proxy.allot(part, grows)
-    except (UnavailableError, ReplyLostError):
+    except UnavailableError, ReplyLostError:
         return _UNKNOWN

@@ -27,7 +27,7 @@ import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -100,8 +100,6 @@ from elanus.nodes.task_cost import build_s, merge_s, resolve_s
 from elanus.objects.external_store import LocationRefusesError
 from elanus.objects.import_sources import ImportSources
 from elanus.objects.store import ObjectNotFoundError
-
-T = TypeVar("T")
 
 JOBS_MAX: Final = 1024
 """Maximum number of unfinished jobs."""
@@ -365,7 +363,7 @@ class ImportManager:
         running.is_listed.set()
         self._placement.end_import(job_id)
 
-    async def _run_abortable(self, job: ImportJob, call: Coroutine[Any, Any, T]) -> T:
+    async def _run_abortable[T](self, job: ImportJob, call: Coroutine[Any, Any, T]) -> T:
         return await self._running[job.job_id].interruptibly(call)
 
     async def _refresh(self, job_id: int) -> ImportJob:
@@ -504,7 +502,7 @@ class ImportManager:
         vchannels = self._existing(job).vchannels
         try:
             made = await self._run_abortable(job, self._workers.run(vchannels[0], GROUP_S, begin, vchannels[1:]))
-        except (ImportFailedError, CorruptedError, StorageError):
+        except ImportFailedError, CorruptedError, StorageError:
             await check_files()  # A change would be the real cause.
             raise
         try:
@@ -513,7 +511,7 @@ class ImportManager:
             if self._keys is not None and highest_key:
                 await self._keys.reserve(job.collection_id, highest_key)
             await self._commit(import_edits.add_group_edits(job.job_id, group, vchannels, made))
-        except (ImportFailedError, JobCancelledError, LocationRefusesError):
+        except ImportFailedError, JobCancelledError, LocationRefusesError:
             for one in made:
                 self._workers.abandon_files(one.vchannel, (one.entry.scalars,))
             raise
@@ -650,7 +648,7 @@ class ImportManager:
             await self._end(
                 job, edits, state=ImportState.COMPLETED, row_count=row_count, size_bytes=size_bytes, is_loading=True
             )
-        except (ConflictError, ImportFailedError):
+        except ConflictError, ImportFailedError:
             for vchannel, replacement in replacements.items():
                 successors = replacement.successors.values()
                 self._workers.abandon_files(vchannel, [entry.deletion_vectors[-1].file for entry in successors])

@@ -19,7 +19,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Coroutine, Iterable
 from dataclasses import dataclass
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 from msgspec.structs import replace
 
@@ -33,8 +33,6 @@ from elanus.model.errors import BadParameterError
 from elanus.model.jobs import JobDescription, JobKind, JobReport, JobState
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.objects.external_store import LocationRefusesError
-
-T = TypeVar("T")
 
 RETRY_S: Final = 0.25
 RETRY_S_MAX: Final = 2.0
@@ -86,7 +84,7 @@ class RequestedJob(ABC):
         if self.is_cancelled:
             raise JobCancelledError(self.cancel_reason)
 
-    async def interruptibly(self, call: Coroutine[Any, Any, T]) -> T:
+    async def interruptibly[T](self, call: Coroutine[Any, Any, T]) -> T:
         """Await a part of a step that may end at any point. Raises JobCancelledError if a cancellation ends it."""
         outcome: asyncio.Future[T] = create_detached_future()
         task = spawn_awaiting(self._tasks, settle_by(outcome, call), call, name=f"task of job {self.job_id}")

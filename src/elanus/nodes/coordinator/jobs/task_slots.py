@@ -23,7 +23,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from elanus.base.errors import ElanusError, ReplyLostError, UnavailableError
 from elanus.base.runtime.thread_pools import TASK_CORES_MAX
@@ -40,8 +40,6 @@ from elanus.nodes.protocols.contracts import BuildTask, Data
 from elanus.nodes.task_cost import PARALLEL_BUILD_CORES, is_short
 from elanus.objects import paths
 from elanus.objects.external_store import LocationRefusesError
-
-T = TypeVar("T")
 
 ATTEMPTS_MAX: Final = 8
 RETRY_S: Final = 0.5
@@ -98,7 +96,7 @@ class TaskSlots:
         """Whether a task of a long merge waits for another."""
         return bool(self._long_lane.waiting)
 
-    async def run(
+    async def run[T](
         self,
         vchannel: str,
         estimated_s: float,
@@ -138,7 +136,7 @@ class TaskSlots:
                     raise
                 refused_id = node_id
                 self._events.warning("task.refused", node=node_id, error=error.message)
-            except (ElanusError, asyncio.CancelledError):
+            except ElanusError, asyncio.CancelledError:
                 self._abandon_attempt((vchannel, *others), token)
                 raise
             finally:
@@ -146,7 +144,7 @@ class TaskSlots:
             await self._runtime.clock.sleep(RETRY_S)
         raise UnavailableError("every data node that was given the task has left")
 
-    async def _call_stoppably(self, node_id: int, token: str, call: Coroutine[Any, Any, T], long: LongMerge) -> T:
+    async def _call_stoppably[T](self, node_id: int, token: str, call: Coroutine[Any, Any, T], long: LongMerge) -> T:
         """Await a long task. Raises ReplyLostError if its node drains, once the task has stopped there."""
         peers, tasks = self._peers, self._runtime.tasks
 

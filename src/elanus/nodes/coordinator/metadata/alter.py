@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -12,8 +11,6 @@ from elanus.model.properties import CAPACITY_PROPERTY, FIELD_DESCRIPTION_PROPERT
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema, StructSchema
 from elanus.model.types import DataType
-
-FieldOrStruct = TypeVar("FieldOrStruct", FieldSchema, StructSchema)
 
 
 def alter_properties(
@@ -40,7 +37,9 @@ def _alter_field(field: FieldSchema, request: AlterPropertiesRequest) -> FieldSc
     return field
 
 
-def _alter(one: FieldOrStruct, request: AlterPropertiesRequest) -> FieldOrStruct:
+def _alter[FieldOrStruct: (FieldSchema, StructSchema)](
+    one: FieldOrStruct, request: AlterPropertiesRequest
+) -> FieldOrStruct:
     """Alter a field's or struct's parameters. The description arrives as one of the properties."""
     params = alter_properties(one.type_params, request.properties, request.delete_keys)
     description = params.pop(FIELD_DESCRIPTION_PROPERTY, one.description)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar
 
 from elanus.access.api_keys import AddKey, NewKeyRequest, generate_token, hash_token, parse_key_id
 from elanus.access.changes import ChangePassword, CreateRole, CreateUser, DescribeUser, user_of
@@ -18,9 +17,6 @@ from elanus.model.errors import BadParameterError
 from elanus.model.requests import NewUserRequest, PasswordRequest
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.rows.names import name_fault
-
-T = TypeVar("T")
-V = TypeVar("V")
 
 
 class AccessCalls:
@@ -98,7 +94,7 @@ class AccessCalls:
         salt = bytes.fromhex(self._runtime.random.token() + self._runtime.random.token())
         return await self._run_password_job(hash_password, password, salt)
 
-    async def _run_password_job(self, function: Callable[[str, V], T], password: str, known: V) -> T:
+    async def _run_password_job[V, T](self, function: Callable[[str, V], T], password: str, known: V) -> T:
         async with self._passwords:
             return await self._runtime.compute.run_aside(function, password, known)
 

@@ -142,7 +142,7 @@ class CollectionDdl:
         check_collection(request)
         try:
             await self._coordinator.drop_collection(resolve_database(request))
-        except (CollectionNotFoundError, DatabaseNotFoundError):
+        except CollectionNotFoundError, DatabaseNotFoundError:
             return  # As in Milvus, dropping a missing collection succeeds.
 
     async def describe_collection(self, request: CollectionRequest) -> CollectionReply:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -13,8 +13,6 @@ from elanus.model.errors import BadParameterError, CollectionNotFoundError, Data
 from elanus.model.requests import CollectionRequest, Request
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.rows.names import FIRST_CHARACTER, name_fault
-
-R = TypeVar("R", bound=Request)
 
 _INDEX: Final = re.compile(r"[A-Za-z0-9_\[\]]+\Z")
 _PARTITION: Final = re.compile(r"[A-Za-z0-9_\-]+\Z")
@@ -105,6 +103,6 @@ def check_known_name(request: CollectionRequest) -> None:
         raise CollectionNotFoundError(request.database or DEFAULT_DATABASE, request.collection, prefix=fault)
 
 
-def resolve_database(request: R) -> R:
+def resolve_database[R: Request](request: R) -> R:
     """Return the request with the default database filled in."""
     return request if request.database else msgspec.structs.replace(request, database=DEFAULT_DATABASE)

@@ -197,7 +197,7 @@ def have_same_values(templates: dict[str, Any], others: dict[str, Any]) -> bool:
         return not templates and not others
     try:
         return msgspec.msgpack.encode(templates) == msgspec.msgpack.encode(others)
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         return False
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,14 +20,12 @@ from elanus.model.requests import QueryRequest, SearchRequest
 from elanus.model.schema import DYNAMIC_FIELD_NAME
 from elanus.nodes.proxy.collection_info import CollectionEntry
 
-R = TypeVar("R", SearchRequest, QueryRequest)
-
 _ALL_FIELDS: Final = "*"
 _NAME: Final = re.compile(r"(?<![$\w\[\"'])[$\w]++(?!\()")
 """In an output or an order: a word that is neither a function nor within brackets."""
 
 
-def with_past_names(entry: CollectionEntry, request: R, timestamp: int) -> R:
+def with_past_names[R: (SearchRequest, QueryRequest)](entry: CollectionEntry, request: R, timestamp: int) -> R:
     """Return the request with the fields that `*` meant at the timestamp. Raises RequestError for a changed name.
 
     The filter is left to `check_past_filter`.

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -30,9 +30,6 @@ from elanus.nodes.proxy.reads.consistency import Freshness, freshness
 from elanus.nodes.proxy.reads.past_names import check_past_filter, with_past_names
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import ShardRouter
-
-R = TypeVar("R", SearchRequest, QueryRequest)
-T = TypeVar("T")
 
 LEASE_MS_MIN: Final = 300_000
 """A lease lasts for the retention period after each page, and at least this long."""
@@ -65,7 +62,7 @@ class PinnedReader:
         self._reader = reader
         self._paused_until_ms = 0
 
-    def read_page(
+    def read_page[R: (SearchRequest, QueryRequest), T](
         self, request: R, read: Callable[[R, AdmittedEntry], Awaitable[T]], *, is_as_of: bool = False
     ) -> Awaitable[T]:
         """Run `read` for a page of an iterator, with a request that names the iterator's timestamp.
@@ -74,7 +71,7 @@ class PinnedReader:
         """
         return self._routes.with_entry(request, partial(self._read_page, request, read, is_as_of))
 
-    async def _read_page(
+    async def _read_page[R: (SearchRequest, QueryRequest), T](
         self, request: R, read: Callable[[R, AdmittedEntry], Awaitable[T]], is_as_of: bool, entry: AdmittedEntry
     ) -> T:
         fresh = freshness(request.consistency, entry, is_iterator=True)

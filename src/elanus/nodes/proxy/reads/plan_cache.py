@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from elanus.base.runtime.interfaces import Compute
 from elanus.model.read_limits import check_option_bytes
@@ -20,11 +20,9 @@ class _Plan(Protocol):
         ...
 
 
-P = TypeVar("P", bound=_Plan)
-R = TypeVar("R", SearchRequest, QueryRequest)
-
-
-def find_plan(entry: CollectionEntry, request: R, make: Callable[[CollectionEntry, R], P], shape: ReadShape) -> P:
+def find_plan[R: (SearchRequest, QueryRequest), P: _Plan](
+    entry: CollectionEntry, request: R, make: Callable[[CollectionEntry, R], P], shape: ReadShape
+) -> P:
     """Return the cached plan of the request's `shape`, or `make` one. Runs on any thread."""
     plan: P | None = entry.plans.peek(shape)
     if plan is None:
@@ -36,7 +34,7 @@ def find_plan(entry: CollectionEntry, request: R, make: Callable[[CollectionEntr
     return plan
 
 
-async def find_plan_offloaded(
+async def find_plan_offloaded[R: (SearchRequest, QueryRequest), P: _Plan](
     compute: Compute, entry: CollectionEntry, request: R, make: Callable[[CollectionEntry, R], P]
 ) -> P:
     """Like `find_plan`, but plan a long request on a thread. Raises BadParameterError if it is too long."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from itertools import starmap
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Compute, Runtime
@@ -14,7 +14,6 @@ from elanus.model.read_limits import check_option_bytes, wait_and_claim
 from elanus.model.read_shape import encode_shape
 from elanus.model.requests import HybridSearchRequest, QueryRequest, SearchRequest
 
-T = TypeVar("T")
 _FilterText = tuple[str, Mapping[str, object]]
 """A filter and its template values."""
 
@@ -25,7 +24,7 @@ _SHORT_CHARACTERS_MAX: Final = 2048
 _UNCLAIMED: Final = nullcontext()
 
 
-async def run_by_size(compute: Compute, options: object, resolve: Callable[..., T], *arguments: Any) -> T:
+async def run_by_size[T](compute: Compute, options: object, resolve: Callable[..., T], *arguments: Any) -> T:
     """Call `resolve`, which interprets some of a read's `options`: on a thread, if they are long.
 
     Raises BadParameterError if they are too long.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -24,9 +24,6 @@ from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.proxy.row_guard import GuardedRoute
 from elanus.nodes.proxy.shard_router import ShardRouter
 
-T = TypeVar("T")
-P = TypeVar("P", Hits, QueryResult)
-
 READS_PER_TURN: Final = 16
 """The reads of one request that start in one iteration of the event loop. Each has a `LoopBudget` of its own."""
 
@@ -37,7 +34,9 @@ class ShardFanOut:
     def __init__(self, routes: ShardRouter) -> None:
         self._routes = routes
 
-    async def read_once(self, shards: Sequence[ShardRoute], read: ShardRead, kind: type[P]) -> Sequence[P]:
+    async def read_once[P: (Hits, QueryResult)](
+        self, shards: Sequence[ShardRoute], read: ShardRead, kind: type[P]
+    ) -> Sequence[P]:
         """Return each shard's result of one read."""
         first = shards[0]
         read = read_of_shard(read, first)
@@ -54,7 +53,7 @@ class ShardFanOut:
             return await self._read_from_any(shards, read_at)
         return results
 
-    async def read(
+    async def read[P: (Hits, QueryResult)](
         self,
         shards: Sequence[ShardRoute],
         reads: Sequence[ShardRead],
@@ -84,7 +83,7 @@ class ShardFanOut:
                 found[position] = responses
         return found
 
-    async def _read(
+    async def _read[P: (Hits, QueryResult)](
         self, shards: Sequence[ShardRoute], reads: Sequence[ShardRead], kind: type[P], timestamps: Sequence[int]
     ) -> list[Sequence[P]]:
         """Send all of a shard's reads to one node, since others may not have reached the first result's timestamp."""
@@ -108,7 +107,7 @@ class ShardFanOut:
             return await self._read_from_any(shards, read_at)
         return results
 
-    async def _read_from_any(
+    async def _read_from_any[T](
         self, shards: Sequence[ShardRoute], call: Callable[[Streaming, Sequence[int]], Awaitable[Sequence[T]]]
     ) -> list[T]:
         """Read each shard from any of its delegators, and failing that from its owner.
@@ -135,7 +134,7 @@ def read_of_shard(read: ShardRead, shard: ShardRoute) -> ShardRead:
     return read if read.vchannel == shard.vchannel else msgspec.structs.replace(read, vchannel=shard.vchannel)
 
 
-async def _read_all(
+async def _read_all[P: (Hits, QueryResult)](
     node: Streaming, vchannels: tuple[str, ...], read: ShardRead, timestamps: tuple[int, ...], kind: type[P]
 ) -> list[P]:
     """Return each shard's result for the read, at its timestamp in `timestamps`."""
@@ -168,7 +167,7 @@ async def _call_node_profiled(node: Streaming, reads: ShardReads, span: Span) ->
     return responses
 
 
-def _result_or_raise(response: ReadOutcome, kind: type[P]) -> P:
+def _result_or_raise[P: (Hits, QueryResult)](response: ReadOutcome, kind: type[P]) -> P:
     if isinstance(response, kind):
         return response
     raise response if isinstance(response, ElanusError) else InvariantError(f"a shard answered without {kind.__name__}")

@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate, pairwise
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final
 
 import numpy as np
 import pyarrow as pa
@@ -77,8 +77,6 @@ from elanus.rows.json_paths import with_values
 from elanus.rows.routing import shards_of
 from elanus.rows.validate_request import validate_request_columns
 from elanus.search.sizing import is_oversized_answer
-
-T = TypeVar("T")
 
 PAGE_BYTES: Final = 8 * MIB
 PAGE_ROWS_MAX: Final = 4096
@@ -293,10 +291,10 @@ class RowEditor:
             edit.previously_listed_at, edit.listed_at = edit.listed_at, 0
         return max(listed_counts[0], edit.written_count)
 
-    async def _run_on_target(self, edit: _Edit, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]) -> T:
+    async def _run_on_target[T](self, edit: _Edit, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]) -> T:
         return await self._routes.with_entry(edit.request, partial(step, edit), row_action=RowAction.UPSERT)
 
-    async def _run_on_source(self, edit: _Edit, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]) -> T:
+    async def _run_on_source[T](self, edit: _Edit, step: Callable[[_Edit, AdmittedEntry], Awaitable[T]]) -> T:
         async def run(entry: AdmittedEntry) -> T:
             if not edit.request.is_undelete or not edit.listed_at:
                 return await step(edit, entry)

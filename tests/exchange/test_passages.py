@@ -98,6 +98,18 @@ def test_markdown_headings(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    ("html", "text"),
+    [
+        ("<p>a &lt; b, &amp;copy; [x](y), `ls`</p>", "a < b, &copy; [x](y), `ls`"),
+        ("<p>~/a <code>\\&lt;word\\[</code> ~/b &lt;b&gt;</p>", "~/a `\\<word\\[` ~/b <b>"),
+        ("<pre>grep '\\&lt;a\\[' `x`</pre><p>&lt;b&gt;</p>", "```\ngrep '\\<a\\[' `x`\n```\n\n<b>"),
+    ],
+)
+def test_html_gains_no_backslashes_and_its_code_loses_none(tmp_path: Path, html: str, text: str) -> None:
+    assert [passage.text for passage in passages_of(tmp_path / "a.html", html)] == [f"a\n\n{text}"]
+
+
 def test_html_has_its_text_and_source_lines(tmp_path: Path) -> None:
     html = """<html><head><title>Returns</title><style>p {}</style>
 <script>const shown = "You can send";</script></head>

@@ -32,6 +32,10 @@ _LABEL_ATTRIBUTES: Final = frozenset({"alt", "title", "label", "caption", "descr
 _COMPONENT_TAG: Final = re.compile(r"<[A-Z]++[a-z]")
 _LAYOUT_ATTRIBUTES: Final = frozenset({"class", "classname", "style", "id", "href", "src", "icon", "width", "height"})
 """A component of MDX may show any other attribute."""
+_CODE_OR_ESCAPE: Final = re.compile(
+    r"(?P<ticks>`++).*?(?:(?<!`)(?P=ticks)(?!`)|\Z)|\\(?P<text>[<&~\[\]`])|\\.", re.DOTALL
+)
+"""From version 4 on, the converter escapes these characters of a text. A passage is not rendered, so it needs none."""
 
 
 def html_sections(html: str, name: str) -> list[Section]:
@@ -62,7 +66,8 @@ def convert_html(html: str) -> str:
     converted = convert(html, options)
     if any("depth" in str(warning.kind).lower() for warning in converted.warnings):
         raise UnreadableError("its elements are nested too deeply, so some of its text would be lost")
-    return normalize(converted.content or "")
+    markdown = _CODE_OR_ESCAPE.sub(lambda found: found["text"] or found[0], converted.content or "")
+    return normalize(markdown)
 
 
 def convert_fragment(html: str, first_number: int) -> list[Line]:

@@ -44,7 +44,8 @@ def sign(issuer: str, *, key_id: str = "first", key: Any = None, algorithm: str 
     claims = {"iss": issuer, "aud": "elanus", "sub": "kim", "exp": 2**33, "tenant": "north"}
     claims |= {"realm": {"roles": ["analysts"]}, **changes}
     present = {name: value for name, value in claims.items() if value is not None}
-    return jwt.encode(present, KEYS[key_id] if key is None else key, algorithm, {"kid": key_id})
+    secret = KEYS[key_id] if key is None else key
+    return jwt.encode(present, jwt.Key.load(secret, algorithm) if secret else secret, algorithm, {"kid": key_id})
 
 
 @pytest.fixture(scope="module")

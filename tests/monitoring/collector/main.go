@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 
+	"go.opentelemetry.io/collector/component"
 	"go.opentelemetry.io/collector/component/componenttest"
 	"go.opentelemetry.io/collector/consumer"
 	"go.opentelemetry.io/collector/pdata/ptrace"
@@ -26,13 +27,12 @@ func must[T any](value T, err error) T {
 func main() {
 	factory := otlpreceiver.NewFactory()
 	config := factory.CreateDefaultConfig().(*otlpreceiver.Config)
-	config.GRPC = nil
-	config.HTTP.ServerConfig.Endpoint = os.Args[1]
+	config.Protocols.HTTP.GetOrInsertDefault().ServerConfig.NetAddr.Endpoint = os.Args[1]
 	printer := must(consumer.NewTraces(func(_ context.Context, traces ptrace.Traces) error {
 		fmt.Println(base64.StdEncoding.EncodeToString(must((&ptrace.ProtoMarshaler{}).MarshalTraces(traces))))
 		return nil
 	}))
-	settings := receiver.Settings{TelemetrySettings: componenttest.NewNopTelemetrySettings()}
+	settings := receiver.Settings{ID: component.NewID(factory.Type()), TelemetrySettings: componenttest.NewNopTelemetrySettings()}
 	started := must(factory.CreateTraces(context.Background(), settings, config, printer))
 	if err := started.Start(context.Background(), componenttest.NewNopHost()); err != nil {
 		log.Fatal(err)

@@ -67,7 +67,7 @@ class _Workbook:
     def load(self, name: str) -> Any:
         """Return a sheet that is not sparse."""
         is_loaded = self._fullest is not None and self._fullest.name == name
-        return self._fullest if is_loaded else self._book.get_sheet_by_name(name)
+        return self._fullest if is_loaded else self._book.get_sheet_by_name(name, load_merged_cells=False)
 
     def measure(self, name: str) -> Extent:
         """Return a sheet's extent."""

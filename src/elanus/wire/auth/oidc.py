@@ -79,13 +79,16 @@ class OidcVerifier:
         import jwt
 
         try:
-            key_id = jwt.get_unverified_header(token).get("kid")
+            header = jwt.get_unverified_header(token)
         except (jwt.PyJWTError, RecursionError) as error:
             raise LoginFailure(LoginReason.MALFORMED, _UNPROVEN_TEXT) from error
-        for key in await self._find_keys(key_id):
+        keys = await self._find_keys(header.get("kid"))
+        if (algorithm := header.get("alg")) not in ALGORITHMS:
+            raise LoginFailure(LoginReason.BAD_SIGNATURE, _UNPROVEN_TEXT)
+        for key in keys:
             try:
                 # PyJWT verifies only the signature: it would compare times with a clock that is not the injected one.
-                payload = jwt.PyJWS().decode(token, key, ALGORITHMS)
+                payload = jwt.PyJWS().decode(token, jwt.Key.load(key, algorithm), ALGORITHMS)
             except jwt.PyJWTError, TypeError:  # TypeError: the key is for another algorithm.
                 continue
             return _map_claims(_parse_claims(payload), self._options, self._runtime.clock.now_ms())

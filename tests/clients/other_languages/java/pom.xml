@@ -7,7 +7,7 @@
     <dependency>
       <groupId>io.milvus</groupId>
       <artifactId>milvus-sdk-java</artifactId>
-      <version>2.6.6</version>
+      <version>2.6.22</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>

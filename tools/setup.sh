@@ -12,7 +12,7 @@ is_supported() {
 
 # Print how to install that Python with venv.
 install_line() {
-    if apt-cache show "python$version-venv" >/dev/null 2>&1; then
+    if command -v apt-get >/dev/null 2>&1 && [ -x "/usr/bin/python$version" ]; then
         as_root "apt-get install -y python$version-venv"
     elif command -v dnf >/dev/null 2>&1; then as_root "dnf install -y python$version"
     elif command -v brew >/dev/null 2>&1; then echo "brew install python@$version"

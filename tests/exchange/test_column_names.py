@@ -166,6 +166,7 @@ def test_other_brackets_find_the_same_field(tmp_path: Path) -> None:
         (["Preis 1,5 l"], ["Preis 1.5 l", "Preis 15 l"]),
         (["商品名称", "商品价格"], ["商品\n名称", "商品 (价格)"]),
         (["Цена USD", "Объём 0,5 л"], ["Цена_USD", "Объём 0.5 л"]),
+        (["Цена USD", "Вес кг", "Мороз -5", "Мороз 5"], ["Цена - USD", "Вес/кг", "Мороз (-5)", "Мороз (5)"]),
     ],
 )
 def test_separators_matter_only_within_ascii_words(tmp_path: Path, first: list[str], later: list[str]) -> None:

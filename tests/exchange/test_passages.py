@@ -110,6 +110,12 @@ def test_html_gains_no_backslashes_and_its_code_loses_none(tmp_path: Path, html:
     assert [passage.text for passage in passages_of(tmp_path / "a.html", html)] == [f"a\n\n{text}"]
 
 
+@pytest.mark.parametrize("fence", ["~~~", "```", "```python", "~~~~~"])
+def test_a_paragraph_of_html_opens_no_code_block(tmp_path: Path, fence: str) -> None:
+    html = f"<h1>Notes</h1><p>{fence}</p><h2>Install</h2><p>Run it &lt;now&gt;.</p>"
+    assert passages_of(tmp_path / "a.html", html)[-1][:2] == ("Notes > Install\n\nRun it <now>.", "Notes > Install")
+
+
 def test_html_has_its_text_and_source_lines(tmp_path: Path) -> None:
     html = """<html><head><title>Returns</title><style>p {}</style>
 <script>const shown = "You can send";</script></head>

@@ -33,9 +33,13 @@ _COMPONENT_TAG: Final = re.compile(r"<[A-Z]++[a-z]")
 _LAYOUT_ATTRIBUTES: Final = frozenset({"class", "classname", "style", "id", "href", "src", "icon", "width", "height"})
 """A component of MDX may show any other attribute."""
 _CODE_OR_ESCAPE: Final = re.compile(
-    r"(?P<ticks>`++).*?(?:(?<!`)(?P=ticks)(?!`)|\Z)|\\(?P<text>[<&~\[\]`])|\\.", re.DOTALL
+    r"""(?P<ticks>`++) .*? (?: (?<!`)(?P=ticks)(?!`) | \Z )  # Code has no escapes.
+    | \\(?P<fence>[`~]) (?:\\?(?P=fence)){2,}+  # Without its escape, this could open a code block.
+    | \\(?P<text>[<&~\[\]`])
+    | \\.""",
+    re.DOTALL | re.VERBOSE,
 )
-"""From version 4 on, the converter escapes these characters of a text. A passage is not rendered, so it needs none."""
+"""From version 4 on, the converter escapes the characters of `text`. A passage is not rendered, so it needs none."""
 
 
 def html_sections(html: str, name: str) -> list[Section]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -60,7 +61,7 @@ def test_cluster_serves_survives_crashes_and_shuts_down(up: Up) -> None:
     os.kill(victim, signal.SIGKILL)
     upsert(client, [{"id": 1000 + number, "vector": [0.5] * 8} for number in range(50)])
     assert count(client) == 550
-    up.wait_for("streaming 1", "streaming 2")
+    up.wait_until(lambda output: len(re.findall(r"streaming \d: Elanus", output)) == 3)  # The killed one is back.
     client.close()
     before = up.said()
     assert up.end() == 0, up.said()

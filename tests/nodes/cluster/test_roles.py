@@ -967,3 +967,35 @@ async def collections_in_snapshot(world: ClusterWorld) -> int:
     stored_now = {item.key: item.value for item in await world.meta.range(COLLECTIONS)}
     assert {key: value for key, value in snapshot.values if key.startswith(COLLECTIONS)} == stored_now
     return len(stored_now)
+
+
+def test_a_planned_move_of_a_channel_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    logged: list[Event] = []
+    moved: list[str] = []
+    take_over = StreamingNode.assign
+
+    class Telling(Roles):
+        def __init__(self, context: ProcessContext) -> None:
+            events = Events(context.runtime.clock.now_ms, level=Level.INFO, sink=logged.append)
+            super().__init__(replace(context, events=events))
+
+    async def scenario(world: ClusterWorld) -> None:
+        client = client_of(world)
+        await client.create(shard_count=2)
+        await client.insert(rows(range(3)))
+        assert await client.count() == 3
+        leader = world.process.leader
+
+        async def take_over_after_a_round(node: StreamingNode, pchannel: str, term: int) -> Any:
+            for collection_id in list(leader.catalog.collections):
+                await leader.reconcile(collection_id)
+            moved.append(pchannel)
+            return await take_over(node, pchannel, term)
+
+        monkeypatch.setattr(StreamingNode, "assign", take_over_after_a_round)
+        await world.join("streaming")
+        await world.sleep(20)
+        assert moved and await client.count() == 3
+        assert "placement.failed" not in [event.name for event in logged]
+
+    play_cluster(scenario, ClusterOptions(streaming=1), make=Telling, check=check_all)

@@ -512,6 +512,9 @@ class Leader:
                 settled, failure, pause_s = False, error.message, 0.0 if is_transient(error) else FAULT_S
                 if stored_collection.record.state is CollectionState.CREATED and self.ddl.is_dropping(collection_id):
                     failure = ""  # The shards were dropped under this round; the next one cleans up.
+                pchannels = map(pchannel_of, stored_collection.record.vchannels)
+                if is_transient(error) and any(map(self.channels.is_changing_owner, pchannels)):
+                    failure = state.failure  # A planned move is no failure; the next round finds the new owner.
         self._record_outcome(collection_id, state, failure)
         if collection_id not in self.catalog.collections:
             self._queue.forget(collection_id)

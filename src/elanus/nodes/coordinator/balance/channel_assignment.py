@@ -207,6 +207,10 @@ class ChannelAssigner:
             raise UnavailableError(f"{pchannel} has no owner now")
         return node
 
+    def is_changing_owner(self, pchannel: str) -> bool:
+        """Return whether a planned move has revoked the channel's owner, and its successor is still taking over."""
+        return pchannel in self.successors and pchannel not in self.owners
+
     def open_term(self, pchannel: str) -> int:
         """Return the term under which the channel is open for writes, or 0 if it is not known to be open."""
         return self._terms[pchannel] if pchannel in self.owners and pchannel not in self._needing_term else 0

@@ -37,7 +37,7 @@ from elanus.base.errors import InUseError, OverloadedError, ReplyLostError, Unav
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX, MIB
 from elanus.base.platform.ports import check_unanswered
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.base.runtime.tasks import create_detached_future, settle, wait_shielded
 from elanus.link.dispatch import ERROR_MARK, CallDispatcher, Observe, Report
 from elanus.link.frames import Body, Connection, FrameKind
 from elanus.link.tickets import prepend_ticket, split_ticket
@@ -424,7 +424,7 @@ class _Peer:
         if self._attempt is None:
             self._attempt = create_detached_future()
             self._runtime.tasks.spawn(self._try(self._attempt), name=f"connect to {self._target}")
-        return await asyncio.shield(self._attempt)
+        return await wait_shielded(self._attempt)
 
     async def _try(self, attempt: asyncio.Future[_ClientConnection]) -> None:
         line = _ClientConnection(self._target, self._link, self._runtime, self._hello)

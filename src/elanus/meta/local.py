@@ -35,7 +35,7 @@ from elanus.base.errors import (
 )
 from elanus.base.limits import META_TRANSACTION_OPERATIONS_MAX
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.base.runtime.tasks import create_detached_future, settle, wait_shielded
 from elanus.meta.state import State
 from elanus.meta.store import (
     NO_LEASE,
@@ -115,7 +115,7 @@ class LocalMetaStore:
         outcome: asyncio.Future[TransactionResult] = create_detached_future()
         self._waiting += 1
         self._runtime.tasks.spawn(self._commit_into(outcome, tuple(compares), tuple(operations)), name="meta commit")
-        return await asyncio.shield(outcome)
+        return await wait_shielded(outcome)
 
     async def _commit_into(
         self,

@@ -48,7 +48,7 @@ from elanus.base.limits import GIB, MIB
 from elanus.base.lru import LruCache
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime, SparseFiles, is_absolute
-from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.base.runtime.tasks import create_detached_future, settle, wait_shielded
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.segment import FileRef
 from elanus.objects import paths
@@ -285,7 +285,7 @@ class CachedObjectStore:
             self.misses += 1
             fetching = self._fetching[name] = create_detached_future()
             self._runtime.tasks.spawn(self._fetch_into(fetching, key, name, size_bytes), name=f"fetch {key}")
-        return await asyncio.shield(fetching)
+        return await wait_shielded(fetching)
 
     async def _map_once(self, key: str) -> memoryview:
         """Download an object into a file that no other read finds, and that goes with its mapping."""

@@ -21,7 +21,7 @@ from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, ElanusError, OutcomeUnknownError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime, SparseFile
-from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.base.runtime.tasks import create_detached_future, settle, wait_shielded
 from elanus.model.segment import FileRef
 from elanus.objects.block_checksums import BLOCK_BYTES, BlockVerifier, footer_bytes, table_bytes_max
 from elanus.objects.store import ObjectStore, PinningStore
@@ -155,7 +155,7 @@ class SparseCopy(BlockVerifier):
             # In its own task, because this caller may be cancelled while others wait.
             self._source.runtime.tasks.spawn(self._fetch_into(fetched, unclaimed), name=f"fetch {self._key}")
         for fetched in dict.fromkeys(self._fetches[block] for block in absent):
-            await asyncio.shield(fetched)
+            await wait_shielded(fetched)
 
     async def fill(self) -> None:
         """Fetch all absent blocks. Each run is claimed only in its turn, so a read never waits behind the others."""

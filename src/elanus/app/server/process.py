@@ -25,6 +25,7 @@ from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TIME_SLICE_S, 
 from elanus.base.runtime.core_shares import CORE_SHARES
 from elanus.base.runtime.deferred_removal import keep_removing
 from elanus.base.runtime.system import RealRuntime, available_cores, real_runtime
+from elanus.base.runtime.tasks import wait_shielded
 from elanus.base.telemetry.events import Events, Level
 from elanus.base.telemetry.loop_lag import LoopWatch
 from elanus.base.telemetry.metrics import METRICS
@@ -201,7 +202,7 @@ class Host:
 
     async def wait_failed(self) -> None:
         """Wait for a failure that ends the process, and raise it."""
-        await asyncio.shield(self._failed)
+        await wait_shielded(self._failed)
 
     async def close(self) -> None:
         """Stop all tasks and threads."""

@@ -152,6 +152,16 @@ def create_detached_future() -> asyncio.Future[Any]:
     return outcome
 
 
+async def wait_shielded[T](outcome: asyncio.Future[T]) -> T:
+    """Return the result of a future that others may wait for too. Cancelling the caller does not cancel it.
+
+    Unlike `asyncio.shield`, it logs no traceback if the future fails after the caller has left.
+    """
+    if not outcome.done():
+        await asyncio.wait([outcome])
+    return outcome.result()
+
+
 def mark_retrieved(outcome: asyncio.Future[Any]) -> None:
     """Mark the future's exception as retrieved, so that asyncio does not log it at garbage collection."""
     if not outcome.cancelled():

@@ -19,7 +19,7 @@ from typing import Final
 from elanus.base.errors import ElanusError, UnavailableError, check, is_transient
 from elanus.base.limits import TIMESTAMP_WINDOW_MS
 from elanus.base.runtime.interfaces import Clock, Tasks
-from elanus.base.runtime.tasks import create_detached_future, settle_by, spawn_awaiting
+from elanus.base.runtime.tasks import create_detached_future, settle_by, spawn_awaiting, wait_shielded
 from elanus.model.timestamp import compose, physical_ms
 from elanus.nodes.protocols.contracts import Coordinator, Range
 
@@ -97,7 +97,7 @@ class TimestampAllocator:
             spawn_awaiting(tasks, settle_by(self._renewal, renew), renew, name="renew timestamps")
         if now_s < self._wait_until_s:
             try:
-                await tasks.timeout(self._wait_until_s - now_s, _shielded(self._renewal))
+                await tasks.timeout(self._wait_until_s - now_s, wait_shielded(self._renewal))
             except TimeoutError:
                 pass
             except ElanusError as error:
@@ -139,7 +139,3 @@ class TimestampAllocator:
 
     def _soonest(self, at_least: int) -> int:
         return max(self._last + 1, self._window.first, at_least)
-
-
-async def _shielded(outcome: asyncio.Future[None]) -> None:
-    await asyncio.shield(outcome)

@@ -36,7 +36,7 @@ from elanus.base.cache_miss import CacheMissError
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import create_detached_future, run_concurrently, settle
+from elanus.base.runtime.tasks import create_detached_future, run_concurrently, settle, wait_shielded
 from elanus.base.telemetry.profile import leave_profile
 from elanus.objects.block_checksums import BLOCK_BYTES
 from elanus.objects.checksums import map_lazily, map_verified, verify_file
@@ -439,7 +439,7 @@ class FileCache:
                     copy.opening = create_detached_future()
                     # In its own task, because this caller may be cancelled while others wait.
                     self._runtime.tasks.spawn(self._open(copy, copy.opening), name=f"open {file.ref.key}")
-                await asyncio.shield(copy.opening)
+                await wait_shielded(copy.opening)
             if copy.state is not CopyState.OPENING and copy.sparse is not None:
                 await (copy.sparse.fill() if blocks is None else copy.sparse.fetch(blocks))
         except DiskFullError:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from elanus.base.errors import CorruptedError, ElanusError, FencedError, StorageError
 from elanus.base.runtime.interfaces import Tasks
+from elanus.base.runtime.tasks import wait_shielded
 from elanus.model.channel import ORIGIN, Position
 from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.serial import AppendQueue, Outcome
@@ -136,7 +137,7 @@ class MemoryFollower:
             if positions:
                 self._position = positions[-1]
                 return [(position, memoryview(record)) for position, record in zip(positions, records, strict=True)]
-            await asyncio.shield(grown)
+            await wait_shielded(grown)
 
     async def at_end(self) -> bool:
         self._check_not_truncated()

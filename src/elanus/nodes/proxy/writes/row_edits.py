@@ -33,7 +33,7 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.retry import retry
-from elanus.base.runtime.tasks import create_detached_future, settle_by, spawn_awaiting
+from elanus.base.runtime.tasks import create_detached_future, settle_by, spawn_awaiting, wait_shielded
 from elanus.expr.binding.bound_tree import is_exact
 from elanus.expr.parsing.lexer import tokenize
 from elanus.model.columns import Batch, Column, Rows
@@ -263,7 +263,7 @@ class RowEditor:
         job = spawn_awaiting(tasks, settle_by(outcome, passes), passes, name=edit.action)
 
         async def wait() -> int:
-            matched_count: int = await asyncio.shield(outcome)
+            matched_count: int = await wait_shielded(outcome)
             return matched_count
 
         try:

@@ -903,13 +903,18 @@ class UnloadableRoles(Roles):
         return Unloadable(self.context.runtime, self.context.objects, self.execution)
 
 
+def record_events(roles: type[Roles], logged: list[Event]) -> Callable[[ProcessContext], Roles]:
+    """Return a factory of these roles, whose processes append their log events to `logged`."""
+
+    def create_roles(context: ProcessContext) -> Roles:
+        events = Events(context.runtime.clock.now_ms, level=Level.INFO, sink=logged.append)
+        return roles(replace(context, events=events))
+
+    return create_roles
+
+
 def test_load_failure_is_logged_once_and_does_not_block_placement() -> None:
     message: list[Event] = []
-
-    class Telling(UnloadableRoles):
-        def __init__(self, context: ProcessContext) -> None:
-            events = Events(context.runtime.clock.now_ms, level=Level.INFO, sink=message.append)
-            super().__init__(replace(context, events=events))
 
     async def scenario(world: ClusterWorld) -> None:
         Unloadable.fails = True
@@ -927,7 +932,9 @@ def test_load_failure_is_logged_once_and_does_not_block_placement() -> None:
         assert await client.count() == 18
         assert [event.name for event in message].count("placement.mended") == 1
 
-    play_cluster(scenario, ClusterOptions(compacts=False), make=Telling, check=check_all)
+    play_cluster(
+        scenario, ClusterOptions(compacts=False), make=record_events(UnloadableRoles, message), check=check_all
+    )
 
 
 # --- DDL ---
@@ -974,11 +981,6 @@ def test_a_planned_move_of_a_channel_is_no_failure(monkeypatch: pytest.MonkeyPat
     moved: list[str] = []
     take_over = StreamingNode.assign
 
-    class Telling(Roles):
-        def __init__(self, context: ProcessContext) -> None:
-            events = Events(context.runtime.clock.now_ms, level=Level.INFO, sink=logged.append)
-            super().__init__(replace(context, events=events))
-
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create(shard_count=2)
@@ -998,4 +1000,4 @@ def test_a_planned_move_of_a_channel_is_no_failure(monkeypatch: pytest.MonkeyPat
         assert moved and await client.count() == 3
         assert "placement.failed" not in [event.name for event in logged]
 
-    play_cluster(scenario, ClusterOptions(streaming=1), make=Telling, check=check_all)
+    play_cluster(scenario, ClusterOptions(streaming=1), make=record_events(Roles, logged), check=check_all)

@@ -25,7 +25,7 @@ _RECORD: Final = "Imported from the column "
 KEY_DESCRIPTION: Final = "The key of an imported row"
 """Marks a collection that would record its columns, although none has needed it. It must never change."""
 _SEPARATORS: Final = re.compile(r"(?:[\s()\[\]{},:;._]|[-/](?=\s*[^\W\d]))+")
-"""A hyphen or slash is one only before a letter: `-5` is not `5`."""
+"""A hyphen or slash separates only before a letter: `-5` is not `5`."""
 _OPTIONAL_SPACE: Final = re.compile(r"(?<![a-z0-9]) | (?![a-z0-9])")
 """A space between ASCII letters or digits matters, as it does in a derived name: `2,5` is not `25`."""
 RECORDED_CHARACTERS_MAX: Final = 500

@@ -13,6 +13,7 @@ import pytest
 from pymilvus import MilvusClient
 
 import elanus
+from elanus.base.errors import ElanusError
 from elanus.exchange.notes import as_note
 from elanus.exchange.readers.file_readers import TextFileOptions, open_source
 from elanus.exchange.schema.column_matching import match_columns
@@ -215,6 +216,14 @@ def test_the_key_option_confirms_a_key_that_records_another_column(
     run(capsys, *command, "--key", "产品ID")
     stored = client.query(table.stem, "id > 0", ["count"], consistency_level="Strong")
     assert {row["id"]: row["count"] for row in stored} == {1: 10, 2: 21, 3: 30}
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+def test_rows_in_memory_are_told_to_rename_an_ambiguous_key(client: MilvusClient) -> None:
+    elanus.import_table(client, "in_memory", [{"id": 1, "count": 10}])
+    with pytest.raises(ElanusError, match=r"requires id, .* Add or rename a column$"):
+        elanus.import_table(client, "in_memory", [{"商品ID": 2, "count": 20}])
 
 
 def test_a_field_that_loses_its_values_to_a_renamed_column_is_reported(tmp_path: Path) -> None:

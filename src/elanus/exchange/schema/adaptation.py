@@ -16,10 +16,13 @@ from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchem
 from elanus.model.types import DataType
 
 
-def require_columns(proposal: Proposal, found: SurveyResult, schema: CollectionSchema | None = None) -> None:
+def require_columns(
+    proposal: Proposal, found: SurveyResult, schema: CollectionSchema | None = None, *, is_literal: bool = False
+) -> None:
     """Raise ProposalError if the files lack a field that the proposal, or the existing collection, requires.
 
-    Raises WrittenValueError if the integers for a time are not microseconds.
+    Raises WrittenValueError if the integers for a time are not microseconds. With `is_literal`, a column fills only the
+    field of its own name, so the error offers no other as the key.
     """
     for name, column in find_surveys(proposal, found).items():
         if proposal.fields[name].data_type is DataType.TIMESTAMPTZ:
@@ -37,7 +40,7 @@ def require_columns(proposal: Proposal, found: SurveyResult, schema: CollectionS
         if name := next((name for name in missing if name in found.unsupported), ""):
             raise ProposalError(f"{name} is required, and cannot be imported, because {found.unsupported[name]}")
         advice = Advice(", or name it with `from` in ", Option("schema"))
-        if schema is not None and (candidate := find_key_candidate(schema, found.table_columns)):
+        if schema is not None and not is_literal and (candidate := find_key_candidate(schema, found.table_columns)):
             advice = Advice(f". If {candidate} holds the same keys, name it with ", Option("key"))
         raise ProposalError(
             Note(

@@ -119,7 +119,8 @@ class TablePlan:
             self.proposal, more_notes = self._fit_to_server(proposal, facts)
         else:
             self.proposal, more_notes = self._fit_to_collection(proposal, self.schema)
-        require_columns(self.proposal, table.found, self.schema)
+        is_literal = all(source.is_literal for source in table.sources)
+        require_columns(self.proposal, table.found, self.schema, is_literal=is_literal)
         self.notes = notes_on(
             self.proposal,
             table.found,

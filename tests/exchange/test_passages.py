@@ -7,6 +7,7 @@ import re
 import unicodedata
 from collections import Counter
 from pathlib import Path
+from types import SimpleNamespace
 
 import pypdf
 import pypdfium2
@@ -18,6 +19,7 @@ from elanus.exchange.documents import extraction, sections
 from elanus.exchange.documents.extraction import read_document
 from elanus.exchange.documents.passages import Passage, split_section
 from elanus.exchange.documents.token_budget import TokenBudget, load_budget
+from elanus.exchange.documents.web_pages import convert_html
 from elanus.exchange.errors import UnreadableError
 from elanus.exchange.schema.proposal import MODEL
 from elanus.functions.encoders.model_files import fetch_model
@@ -102,6 +104,7 @@ def test_markdown_headings(tmp_path: Path) -> None:
     ("html", "text"),
     [
         ("<p>a &lt; b, &amp;copy; [x](y), `ls`</p>", "a < b, &copy; [x](y), `ls`"),
+        ("<p>Type ``` or ~~~ first</p>", "Type ``` or ~~~ first"),
         ("<p>~/a <code>\\&lt;word\\[</code> ~/b &lt;b&gt;</p>", "~/a `\\<word\\[` ~/b <b>"),
         ("<pre>grep '\\&lt;a\\[' `x`</pre><p>&lt;b&gt;</p>", "```\ngrep '\\<a\\[' `x`\n```\n\n<b>"),
     ],
@@ -114,6 +117,20 @@ def test_html_gains_no_backslashes_and_its_code_loses_none(tmp_path: Path, html:
 def test_a_paragraph_of_html_opens_no_code_block(tmp_path: Path, fence: str) -> None:
     html = f"<h1>Notes</h1><p>{fence}</p><h2>Install</h2><p>Run it &lt;now&gt;.</p>"
     assert passages_of(tmp_path / "a.html", html)[-1][:2] == ("Notes > Install\n\nRun it <now>.", "Notes > Install")
+
+
+@pytest.mark.parametrize("tag", ["?php", "!-- note", "pre&gt;", "SCRIPT src=a.js&gt;", "style", "textarea&gt;"])
+def test_a_tag_that_is_text_takes_no_later_heading(tmp_path: Path, tag: str) -> None:
+    html = f"<h1>Notes</h1><p>Write:<br>&lt;{tag}<br>and more</p><h2>Install</h2><p>Run it &lt;now&gt;.</p>"
+    assert passages_of(tmp_path / "a.html", html)[-1][:2] == ("Notes > Install\n\nRun it <now>.", "Notes > Install")
+
+
+def test_the_older_converters_output_stays_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Version 3, which Macs get, returns this Markdown for this page."""
+    html, markdown = "<p>Press `. Run <code>grep '\\['</code>.</p>", "Press `. Run `grep '\\['`.\n"
+    monkeypatch.setattr("html_to_markdown.__version__", "3.20.0")
+    monkeypatch.setattr("html_to_markdown.convert", lambda *_: SimpleNamespace(content=markdown, warnings=[]))
+    assert convert_html(html) == markdown
 
 
 def test_html_has_its_text_and_source_lines(tmp_path: Path) -> None:

@@ -34,10 +34,11 @@ _LAYOUT_ATTRIBUTES: Final = frozenset({"class", "classname", "style", "id", "hre
 """A component of MDX may show any other attribute."""
 _CODE_OR_ESCAPE: Final = re.compile(
     r"""(?P<ticks>`++) .*? (?: (?<!`)(?P=ticks)(?!`) | \Z )  # Code has no escapes.
-    | \\(?P<fence>[`~]) (?:\\?(?P=fence)){2,}+  # Without its escape, this could open a code block.
+    | ^[ ]*+ \\(?P<fence>[`~]) (?:\\?(?P=fence)){2,}+  # Without its escape, this could open a code block.
+    | ^[ ]*+ \\< (?: [?!] | (?i:pre|script|style|textarea)\b )  # And this an HTML block that outlasts a paragraph.
     | \\(?P<text>[<&~\[\]`])
     | \\.""",
-    re.DOTALL | re.VERBOSE,
+    re.DOTALL | re.MULTILINE | re.VERBOSE,
 )
 """From version 4 on, the converter escapes the characters of `text`. A passage is not rendered, so it needs none."""
 
@@ -56,7 +57,7 @@ def html_sections(html: str, name: str) -> list[Section]:
 
 def convert_html(html: str) -> str:
     """Return the text as Markdown. Raises UnreadableError if some would be lost."""
-    from html_to_markdown import ConversionOptions, PreprocessingOptions, convert
+    from html_to_markdown import ConversionOptions, PreprocessingOptions, __version__, convert
 
     options = ConversionOptions(
         # The library's own removal of navigation takes a <header> with its title, and some sites are one <form>.
@@ -70,7 +71,10 @@ def convert_html(html: str) -> str:
     converted = convert(html, options)
     if any("depth" in str(warning.kind).lower() for warning in converted.warnings):
         raise UnreadableError("its elements are nested too deeply, so some of its text would be lost")
-    markdown = _CODE_OR_ESCAPE.sub(lambda found: found["text"] or found[0], converted.content or "")
+    markdown = converted.content or ""
+    # Macs have version 3, in whose output a backtick of the prose looks like the start of code.
+    if not __version__.startswith("3."):
+        markdown = _CODE_OR_ESCAPE.sub(lambda found: found["text"] or found[0], markdown)
     return normalize(markdown)
 
 

@@ -168,12 +168,39 @@ def test_other_brackets_find_the_same_field(tmp_path: Path) -> None:
         (["商品名称", "商品价格"], ["商品\n名称", "商品 (价格)"]),
         (["Цена USD", "Объём 0,5 л"], ["Цена_USD", "Объём 0.5 л"]),
         (["Цена USD", "Вес кг", "Мороз -5", "Мороз 5"], ["Цена - USD", "Вес/кг", "Мороз (-5)", "Мороз (5)"]),
+        (["Axis X", "Axis -X", "Ось X", "Ось -X"], ["Axis (X)", "Axis (-X)", "Ось_X", "Ось_-X"]),
+        (["温度-5", "温度5", "Возраст 1-5", "Возраст 1/5"], ["温度(-5)", "温度(5)", "Возраст (1-5)", "Возраст (1/5)"]),
+        (["Сбыт 2024-01", "Сбыт 02/2024", "Цена - USD"], ["Сбыт_2024_01", "Сбыт 02.2024", "Цена – USD"]),
+        (["Код 1С"], ["Код-1С"]),
     ],
 )
 def test_separators_matter_only_within_ascii_words(tmp_path: Path, first: list[str], later: list[str]) -> None:
     created = plan(write_table(tmp_path / "a.csv", first))
     places = list_places(plan(write_table(tmp_path / "a.csv", later), create(created.proposal)))
     assert [places[column] for column in later[: len(first)]] == [list_places(created)[column] for column in first]
+
+
+@pytest.mark.parametrize(
+    ("first", "later"),
+    [
+        (["Ось -X"], ["Ось X"]),
+        (["Группа A"], ["Группа A-"]),
+        (["Доза 1,5", "Доза 1.5"], ["Доза (1,5)", "Доза (1.5)"]),
+        (["Возраст 1-5", "Возраст 1/5"], ["Возраст_1_5"]),
+        (["Возраст 1 5"], ["Возраст 1-5", "Возраст 1/5"]),
+    ],
+)
+def test_a_sign_or_a_shared_spelling_fills_no_field(tmp_path: Path, first: list[str], later: list[str]) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", first)).proposal)
+    assert match_columns(schema, later) == {}
+
+
+def test_another_databases_key_is_no_spelling_of_id(tmp_path: Path) -> None:
+    path = tmp_path / "a.csv"
+    path.write_text("ID,count\n1,10\n2,20\n", encoding="utf-8")
+    schema = create(plan(path).proposal)
+    assert list(match_columns(schema, ["ID:"])) == ["ID:"]
+    assert match_columns(schema, ["_id"]) == {}
 
 
 @pytest.mark.slow

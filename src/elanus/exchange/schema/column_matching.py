@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import unicodedata
 import zlib
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
@@ -24,8 +25,9 @@ _RECORD: Final = "Imported from the column "
 """Begins the description of a field that records its column, so it must never change."""
 KEY_DESCRIPTION: Final = "The key of an imported row"
 """Marks a collection that would record its columns, although none has needed it. It must never change."""
-_SEPARATORS: Final = re.compile(r"(?:[\s()\[\]{},:;._]|[-/](?=\s*[^\W\d]))+")
-"""A hyphen or slash separates only before a letter: `-5` is not `5`."""
+_SEPARATORS: Final = re.compile(r"[\s()\[\]{},:;._]+")
+_JOINING_DASH: Final = re.compile(r"(?<=[^\W_])[-–—/](?=[^\W_])|(?<=\s)[-–—/](?=\s)")
+"""A dash or slash between two words. Any other may be a sign: `Axis -X` is not `Axis X`."""
 _OPTIONAL_SPACE: Final = re.compile(r"(?<![a-z0-9]) | (?![a-z0-9])")
 """A space between ASCII letters or digits matters, as it does in a derived name: `2,5` is not `25`."""
 RECORDED_CHARACTERS_MAX: Final = 500
@@ -105,6 +107,15 @@ def match_columns(
             if column not in matches and (field := by_spelling.pop(spell_column(column), None)):
                 matches[column] = free.pop(field.name)
 
+    def match_unique(fold: Callable[[str], str]) -> None:
+        """Match by the records, unless two columns or two fields would have the same spelling."""
+        # `_id` is the key of another database, and no spelling of `ID`.
+        spellings = {one: fold(record_column(one)) for one in columns if one not in matches and one != "_id"}
+        column_counts = Counter(spellings.values())
+        field_counts = Counter(fold(field.description) for field in free.values())
+        unique = {one: text for one, text in spellings.items() if column_counts[text] == field_counts[text] == 1}
+        match(unique.get, lambda field: fold(field.description))
+
     derived = field_names(columns)
     takers = {field.name.lower() for field in schema.fields if _takes_ambiguous_name(field)}
     for column in find_ambiguous(columns):
@@ -115,7 +126,8 @@ def match_columns(
     match(lambda column: column, lambda field: field.name)
     match(lambda column: _fold(record_column(column)), lambda field: _fold(field.description))
     match(lambda column: column.strip().lower(), lambda field: field.name.lower())
-    match(lambda column: _fold_separators(record_column(column)), lambda field: _fold_separators(field.description))
+    match_unique(_fold_separators)
+    match_unique(_fold_dashes)
     if by_derived_name:
         match(lambda column: derived.get(column, "").lower(), lambda field: field.name.lower())
     return matches
@@ -123,6 +135,10 @@ def match_columns(
 
 def _fold_separators(text: str) -> str:
     return _OPTIONAL_SPACE.sub("", _SEPARATORS.sub(" ", _fold(text)))
+
+
+def _fold_dashes(text: str) -> str:
+    return _fold_separators(_JOINING_DASH.sub(" ", _fold(text)))
 
 
 def _are_own_names(schema: CollectionSchema, columns: Collection[str]) -> bool:

@@ -104,6 +104,7 @@ def test_markdown_headings(tmp_path: Path) -> None:
     ("html", "text"),
     [
         ("<p>a &lt; b, &amp;copy; [x](y), `ls`</p>", "a < b, &copy; [x](y), `ls`"),
+        ("<p>&lt;pre-release&gt; is optional</p>", "<pre-release> is optional"),
         ("<p>Type ``` or ~~~ first</p>", "Type ``` or ~~~ first"),
         ("<p>~/a <code>\\&lt;word\\[</code> ~/b &lt;b&gt;</p>", "~/a `\\<word\\[` ~/b <b>"),
         ("<pre>grep '\\&lt;a\\[' `x`</pre><p>&lt;b&gt;</p>", "```\ngrep '\\<a\\[' `x`\n```\n\n<b>"),

@@ -35,7 +35,7 @@ _LAYOUT_ATTRIBUTES: Final = frozenset({"class", "classname", "style", "id", "hre
 _CODE_OR_ESCAPE: Final = re.compile(
     r"""(?P<ticks>`++) .*? (?: (?<!`)(?P=ticks)(?!`) | \Z )  # Code has no escapes.
     | ^[ ]*+ \\(?P<fence>[`~]) (?:\\?(?P=fence)){2,}+  # Without its escape, this could open a code block.
-    | ^[ ]*+ \\< (?: [?!] | (?i:pre|script|style|textarea)\b )  # And this an HTML block that outlasts a paragraph.
+    | ^[ ]*+ \\< (?: [?!] | (?i:pre|script|style|textarea)(?![\w-]) )  # And this an HTML block of many paragraphs.
     | \\(?P<text>[<&~\[\]`])
     | \\.""",
     re.DOTALL | re.MULTILINE | re.VERBOSE,

@@ -26,8 +26,8 @@ _RECORD: Final = "Imported from the column "
 KEY_DESCRIPTION: Final = "The key of an imported row"
 """Marks a collection that would record its columns, although none has needed it. It must never change."""
 _SEPARATORS: Final = re.compile(r"[\s()\[\]{},:;._]+")
-_JOINING_DASH: Final = re.compile(r"(?<=[^\W_])[-–—/](?=[^\W_])|(?<=\s)[-–—/](?=\s)")
-"""A dash or slash between two words. Any other may be a sign: `Axis -X` is not `Axis X`."""
+_JOINING_DASH: Final = re.compile(r"/|(?<![\s(\[{,:;_])[-–—](?=[\s_]*[^\W_])|(?<=[\s_])[-–—](?=[\s_])")
+"""A slash, a dash that ends a word before another, or one that stands alone. Any other may be a sign: `Axis -X`."""
 _OPTIONAL_SPACE: Final = re.compile(r"(?<![a-z0-9]) | (?![a-z0-9])")
 """A space between ASCII letters or digits matters, as it does in a derived name: `2,5` is not `25`."""
 RECORDED_CHARACTERS_MAX: Final = 500

@@ -16,7 +16,8 @@ from elanus.base.errors import QuarantinedError
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.sim.plan import plan_of
-from elanus.testing.sim.run import play
+from elanus.testing.sim.run import LASTS_S_MAX, play
+from elanus.testing.sim.slow_links import PATIENT_S_MAX, TOO_SLOW
 from tests.containment.stores import LIVE_IDS, fill, keys_of
 from tests.nodes.node_calls import refused
 
@@ -27,6 +28,8 @@ CELLS = [
     for row, kind in enumerate(KINDS)
     for column, damage in enumerate(DAMAGES)
 ]
+SLOW_SEED = 32
+"""Its query nodes have small caches behind a slow link, so it takes 120 virtual seconds instead of 19."""
 
 
 def no_progress(done: int, total: int) -> None:
@@ -99,9 +102,20 @@ async def _save_nothing(workspace: Workspace, key: str) -> None:
 def test_simulated_damage_and_apply_errors_break_no_guarantee(seed_count: int) -> None:
     struck: Counter[str] = Counter()
     for seed in range(1, seed_count + 20):
+        if seed == SLOW_SEED:
+            continue
         outcome = play(plan_of(seed, "damaged"))
         assert not outcome.failure, (seed, outcome.failure)
         struck.update(fault for fault, _ in outcome.struck)
         if seed >= seed_count and struck["damage"] and struck["apply_error"]:
             return
     pytest.fail(f"not every kind of fault struck: {struck}")
+
+
+@pytest.mark.extended
+@pytest.mark.soak
+def test_simulated_damage_behind_a_slow_link_breaks_no_guarantee() -> None:
+    outcome = play(plan_of(SLOW_SEED, "damaged"), lasts_s_max=PATIENT_S_MAX)
+    assert not outcome.failure
+    if outcome.virtual_s > LASTS_S_MAX:
+        pytest.xfail(TOO_SLOW)

@@ -40,9 +40,13 @@ LONG_WAITS = {
         "tens of thousands of items or more take 0.3 to 0.4 s on a slow core",
     ),
     **dict.fromkeys(
-        ("analyzer_synonyms-rest", "description-grpc", "password-grpc", "job_id-rest"),
+        (
+            *("analyzer_synonyms-rest", "description-grpc", "password-grpc", "job_id-rest"),
+            *("most_matched_terms-rest", "uneven_texts-grpc"),
+        ),
         "63 MB are copied, which is slow in a virtual machine that returns free pages to its host",
     ),
+    "analyzer_text-rest": "a response with the details of two million tokens is copied several times in a row",
     "collection_names-grpc": "a garbage collection traverses the list of millions of names",
 }
 """The cases in which the wait is known to exceed its limit now and then."""

@@ -11,10 +11,10 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from elanus.base.compat import AliasFinder, MemberAlias
 from tools import list_api
 
 from elanus.app import cli
-from elanus.base.compat import AliasFinder, MemberAlias
 
 ALIASES = AliasFinder()
 LINES = (Path(__file__).parent / "released/commands_and_routes.txt").read_text(encoding="utf-8").splitlines()

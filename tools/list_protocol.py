@@ -21,9 +21,9 @@ from typing import Any
 import msgspec
 import numpy as np
 
-# `contracts` by its former name, so that this also runs with an earlier release on the path.
 from elanus.meta import records
-from elanus.nodes import contracts
+from elanus.nodes.protocols import contracts
+from elanus.nodes.protocols.codec import expand_alias
 
 PROTOCOLS = ("Coordinator", "Streaming", "Query", "Data", "ProxyCache", "Process")
 OPAQUE = ("Column", "Batch")
@@ -48,11 +48,12 @@ def listing() -> Listing:
 
 
 def _describe(kind: Any, structs: dict[str, Any]) -> Any:
+    kind = expand_alias(kind)
     origin, arguments = typing.get_origin(kind), typing.get_args(kind)
     if np.ndarray in (kind, origin):
         return "array"
     parts = [_describe(one, structs) for one in arguments if one not in (type(None), ...)]
-    if origin in (types.UnionType, typing.Union):
+    if origin is types.UnionType:
         inner = parts[0] if len(parts) == 1 else ["union", *parts]
         return ["optional", inner] if len(parts) < len(arguments) else inner
     if origin is not None:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -16,8 +16,8 @@ from pymilvus import AnnSearchRequest, Function, FunctionType, LexicalHighlighte
 from bench.operators.catalogue import DIMENSION, EPOCH, NAME, ROWS_PER_SELLER, normalize
 
 SAMPLE_ROWS: Final = 5000
-Rows: TypeAlias = list[tuple[Any, ...]]
-Condition: TypeAlias = tuple[str, str]
+type Rows = list[tuple[Any, ...]]
+type Condition = tuple[str, str]
 """A filter, and the same in SQL; that is empty if DuckDB lacks the operator."""
 
 

@@ -19,7 +19,7 @@ from itertools import chain, count, islice
 from pathlib import Path
 from statistics import geometric_mean
 from tempfile import TemporaryDirectory
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import psutil  # type: ignore[import-untyped]
@@ -37,7 +37,7 @@ from bench.support.server_process import Launch, free_ports
 from bench.systems.client import first_answer
 from bench.systems.milvus import Milvus
 
-Call: TypeAlias = Callable[[Any, int], object]
+type Call = Callable[[Any, int], object]
 """Makes the request with this number through a client."""
 
 CONTENT: Final = ["text", "metadata"]

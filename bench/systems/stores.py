@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from importlib import import_module
 from pathlib import Path
-from typing import Any, ClassVar, NamedTuple, TypeAlias
+from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
@@ -23,7 +23,7 @@ SIZE = "installed_size_kb"
 FIELDS = ["section", "priority", SIZE]
 
 
-Sizes: TypeAlias = Sequence[int] | None
+type Sizes = Sequence[int] | None
 """A filter on SIZE: `[below]`, or `[at least, below]`."""
 
 

@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 import pytest
+from elanus.legacy.backups import backups_in, keep_newest, verify
 
 from elanus.app.admin.backup_location import Backup
-from elanus.legacy.backups import backups_in, keep_newest, verify
 from elanus.meta.backup_manifest import BACKUP_ENDING
 from elanus.model.channel import pchannel_of
 from elanus.model.requests import CollectionRequest, ListCollectionsRequest

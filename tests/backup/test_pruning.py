@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from elanus.legacy.backups import backups_in, verify
 
 from elanus.app.admin.backup_location import PRUNING_ENDING, BackupLocation
 from elanus.base.errors import StorageError
-from elanus.legacy.backups import backups_in, verify
 from elanus.meta.backup_manifest import BACKUP_ENDING, BACKUPS_PREFIX
 from elanus.objects import paths
 from elanus.objects.memory import MemoryObjectStore

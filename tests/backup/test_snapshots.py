@@ -6,12 +6,12 @@ from typing import Any
 
 import numpy as np
 import pytest
+from elanus.legacy.backups import verify
 
 from elanus.app.admin.backup_location import backup_in
 from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.rebuild_snapshots import find_lost_snapshots
 from elanus.base.errors import ElanusError, UnavailableError
-from elanus.legacy.backups import verify
 from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError
 from elanus.model.requests import CollectionRequest
 from elanus.model.snapshots import (

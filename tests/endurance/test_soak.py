@@ -17,7 +17,9 @@ from elanus.base.limits import KIB
 from elanus.base.process.memory_budget import MemoryFullError
 from elanus.base.telemetry import events
 from elanus.nodes.coordinator import leader
-from elanus.nodes.coordinator.jobs import compaction_policy, garbage_collector, manual_compaction, scheduler
+from elanus.nodes.coordinator.jobs import garbage_collector, scheduler
+from elanus.nodes.coordinator.jobs.compaction import manual as manual_compaction
+from elanus.nodes.coordinator.jobs.compaction import policy as compaction_policy
 from elanus.nodes.coordinator.jobs.garbage_collector import DROPPED_MAX
 from elanus.nodes.streaming.dropped_shards import DroppedShards
 from elanus.nodes.streaming.flush_policy import FlushPolicy

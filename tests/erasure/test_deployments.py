@@ -26,7 +26,7 @@ from elanus.index.file import MAGIC, read_trailer
 from elanus.index.native.graph import KERNEL
 from elanus.index.registry import INDEX_TYPES
 from elanus.index.scalars.text_index import WORDS
-from elanus.nodes.coordinator.jobs.compaction_policy import INDEX_ROWS_MIN
+from elanus.nodes.coordinator.jobs.compaction.policy import INDEX_ROWS_MIN
 from tests.access.served import ADA, call, post, serve_books
 from tests.app import test_stored
 from tests.erasure.markers import MARKED_NUMBERS, MARKER, decode_file, holds_marker

@@ -11,6 +11,7 @@ from typing import Any
 
 import pyarrow.parquet as pq
 import pytest
+from elanus.legacy.supplied_fields import enabled_property
 from pymilvus import MilvusClient, MilvusException
 from tools.tiny_models import write_lookup
 
@@ -18,7 +19,6 @@ from elanus.app.cli import main
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.copying import copy_collection
 from elanus.exchange.export_origin import METADATA_KEY
-from elanus.legacy.supplied_fields import enabled_property
 from elanus.model.automatic_keys import KEYS_END
 from elanus.wire.proto.messages import messages
 from elanus.wire.proto.own_options import LONG_KEYS, ON

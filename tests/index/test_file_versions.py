@@ -17,7 +17,7 @@ from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.types import DataType as FieldType
-from elanus.nodes.coordinator.jobs.compaction_policy import add_index, needs_index
+from elanus.nodes.coordinator.jobs.compaction.policy import add_index, needs_index
 from elanus.segment.memory_estimate import footprint
 from tests.support.directories import find_files
 from tests.support.filled import create, create_index, fill, normal_vectors

@@ -26,7 +26,7 @@ from tests.support.servers import LocalServer
 
 OTHERS = """
 import numpy as np
-from elanus.index.contract import Found, ResolvedIndex
+from elanus.index.contract import BestRows, ResolvedIndex
 from elanus.index.declaration import FLOAT_TYPES, Declaration
 from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.parameters import IntegerParameter
@@ -73,7 +73,7 @@ class CoarseIndex:
             own = Manhattan().scores(query, self._values[kept].astype(np.float32))
             best = np.argsort(own, kind="stable")[:k]
             rows[place, : len(best)], scores[place, : len(best)] = kept[best], own[best]
-        return Found(scores, rows)
+        return BestRows(scores, rows)
 
     def candidates(self, k, params):
         return k * int(params.get("spare", 2))

@@ -20,7 +20,8 @@ from elanus.base.thresholds import Thresholds
 from elanus.index.scalars import default_indexes, lookups
 from elanus.model.requests import Comparison, SearchRequest, WriteCondition
 from elanus.model.types import DataType
-from elanus.nodes.coordinator.jobs import compaction_policy, index_builds
+from elanus.nodes.coordinator.jobs import index_builds
+from elanus.nodes.coordinator.jobs.compaction import policy as compaction_policy
 from elanus.nodes.query import bundles
 from elanus.testing.client import STRONG
 from elanus.testing.harness.standalone import Options, World

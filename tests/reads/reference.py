@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
 ROW_COUNT = 600
-Vector: TypeAlias = list[float]
+type Vector = list[float]
 
 
 @dataclass(frozen=True)
@@ -28,7 +28,7 @@ class Row:
         return {**sent, **self.vectors, "json": self.json, "kind": self.kind}
 
 
-Rows: TypeAlias = list[Row]
+type Rows = list[Row]
 
 
 def made_rows(generator: np.random.Generator) -> Rows:

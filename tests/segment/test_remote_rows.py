@@ -6,12 +6,12 @@ import asyncio
 
 import numpy as np
 import pytest
+from elanus.legacy.remote_rows import CHUNK_BYTES, RemoteRows, VectorChunkCache
 from hypothesis import given
 from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.legacy.remote_rows import CHUNK_BYTES, RemoteRows, VectorChunkCache
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore

@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from elanus.app.config.settings import describe
-from elanus.base.compat import ALIASES_FILE
 
 if TYPE_CHECKING:
     from tests.test_architecture import Module
@@ -90,15 +89,14 @@ def unresolved(sources: tuple[Module, ...]) -> list[str]:
     """Return the backquoted names that lead nowhere.
 
     A member must belong to the module or class before it. A bare function or variable must occur in the module, in its
-    package or in a module that it imports; a class or a constant may be anywhere. A bare name that Elanus has neither
-    now nor in the alias table belongs to another system.
+    package or in a module that it imports; a class or a constant may be anywhere. A bare name that Elanus does not have
+    belongs to another system.
     """
     names = Names()
     for module in sources:
         names.add(module)
     owners = set(names.members)
     anywhere = set().union(*names.used.values())
-    former = set(re.findall(r"(\w+)\)? ", Path(ALIASES_FILE).read_text(encoding="utf-8")))
     external = {*dir(builtins), *keyword.kwlist, *sys.stdlib_module_names, *FOREIGN, *names.quoted}
     external.update(setting.name for setting in describe())
     paths = [f"/{module.path}" for module in sources]
@@ -117,7 +115,7 @@ def unresolved(sources: tuple[Module, ...]) -> list[str]:
                 or (name.lstrip("_")[:1].isupper() and name in anywhere)
             ):
                 return True
-            if name not in anywhere and name not in former and not re.match("_[a-z]", name):
+            if name not in anywhere and not re.match("_[a-z]", name):
                 return True
             package = module.path.rpartition("/")[0].replace("/", ".")
             nearby = [

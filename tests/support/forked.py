@@ -162,9 +162,6 @@ def _become(request: bytes, output: int, errors: int) -> None:
 
 
 if __name__ == "__main__":
-    from elanus.base import compat
-
-    compat.set_call_aliases(enabled=False)  # as the entry point does
     from elanus.app import cli
     from elanus.app.commands import cluster, serve
     from elanus.app.config import settings

@@ -19,7 +19,8 @@ from elanus.model.errors import ReadTimeoutError
 from elanus.model.history import HOLD_PARAMETER, LEASE_PARAMETER, RELEASE_PARAMETER, LeaseRequest, derive_hold_id
 from elanus.model.requests import DatabaseRequest, EndLeaseRequest, InsertRequest, QueryRequest
 from elanus.model.timestamp import compose
-from elanus.nodes.coordinator.jobs import erasure_policy, reader_leases
+from elanus.nodes.coordinator.jobs import reader_leases
+from elanus.nodes.coordinator.jobs.compaction import erasure_policy
 from elanus.quotas.errors import DiskQuotaError
 from elanus.quotas.rates import Quota
 from elanus.testing.client import Client, rows

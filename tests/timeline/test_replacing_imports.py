@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from elanus.model.errors import ImportFailedError
 from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
 from elanus.model.segment import DeletionVector
-from elanus.nodes.coordinator.jobs import import_replacement
+from elanus.nodes.coordinator.jobs.imports import replacement as import_replacement
 from elanus.nodes.data import imported_keys
 from elanus.nodes.data.node import DataNode
 from elanus.testing.client import FIELDS, ID, TEXT_ID, Client, row, rows

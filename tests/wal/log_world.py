@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from elanus.base.errors import CorruptedError, ElanusError, FencedError, StorageError
 from elanus.base.runtime.interfaces import Job, Runtime
@@ -13,7 +12,7 @@ from elanus.testing.conformance.wal import PCHANNEL, everything
 from elanus.testing.fakes.virtual_time import run
 from elanus.wal.log import LogWriter, SharedLog, TruncatedError
 
-Connect: TypeAlias = Callable[[Runtime], SharedLog]
+type Connect = Callable[[Runtime], SharedLog]
 """Opens the log for a new process."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 import pytest
@@ -27,7 +27,7 @@ from elanus.wire.proto.parse import parse, parse_rows
 from elanus.wire.proto.request_fields import HARMLESS, READ, is_harmless
 from elanus.wire.rpc_table import CALLS
 
-Decoder: TypeAlias = Callable[[bytes, str], Any]
+type Decoder = Callable[[bytes, str], Any]
 ERROR = "refused:"
 QUERIES = common_pb2.PlaceholderGroup(placeholders=[{"type": 101, "values": [b"1234"]}]).SerializeToString()
 SEARCH = milvus_pb2.SearchRequest(placeholder_group=QUERIES)

@@ -8,8 +8,9 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from elanus.base.runtime.system import real_runtime
 from elanus.legacy.grpc_server import GrpcServer
+
+from elanus.base.runtime.system import real_runtime
 from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.http_server import HttpServer
 from tests.support.waiting import WAIT_S_MAX

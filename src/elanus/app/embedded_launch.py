@@ -11,7 +11,6 @@ from types import ModuleType
 from typing import Final
 
 from elanus.app.embedded_endpoint import BUSY, record_release
-from elanus.base import compat
 from elanus.base.deferred_imports import defer_imports
 from elanus.base.errors import InUseError
 from elanus.base.platform import SYSTEM
@@ -60,7 +59,6 @@ def report_status(verdict: str) -> None:
 def import_server() -> ModuleType:
     """Return `app.server.embedded_server`. Garbage collections during its imports would take a tenth of the start."""
     gc.disable()
-    compat.set_call_aliases(enabled=False)
     import_numpy_without_threads()
     with defer_imports(DEFERRED):
         server = import_module("elanus.app.server.embedded_server")

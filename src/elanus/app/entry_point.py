@@ -12,7 +12,6 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 
-from elanus.base import compat
 from elanus.base.platform import SYSTEM
 from elanus.base.process.blas_threads import import_numpy_without_threads
 
@@ -34,7 +33,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
         if command == "demo" and not shows_help:
             sys.stdout.write(DEMO_GREETING)
             sys.stdout.flush()
-        compat.set_call_aliases(enabled=False)
     import_module("elanus.app.cli").main(arguments)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from importlib.metadata import entry_points
 
-from elanus.base import compat
 from elanus.base.errors import Action, ElanusError
 
 
@@ -23,7 +22,6 @@ def load_extension(group: str, upper_name: str) -> object | None:
     found = next((one for one in entry_points(group=group) if one.name.upper() == upper_name), None)
     if found is None:
         return None
-    compat.set_call_aliases(enabled=True)
     try:
         made: object = found.load()()
     except (ImportError, AttributeError) as error:

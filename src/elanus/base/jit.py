@@ -28,7 +28,6 @@ from subprocess import PIPE
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from elanus.base.compat import AssignableAliases
 from elanus.base.errors import UnavailableError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
@@ -42,7 +41,7 @@ ERROR_CHARACTERS_MAX: Final = 1000
 _COMPILER: Final = "from elanus.base.jit import compile_for_others; compile_for_others()"
 
 
-class CompileListener(metaclass=AssignableAliases):
+class CompileListener:
     """Holds the callbacks that report on compilations. The composition root sets them."""
 
     notify: Callable[[str], None] = staticmethod(lambda name: None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from pymilvus import MilvusException
 
@@ -23,7 +23,7 @@ HEADER_CHARACTERS_MAX: Final = 16 * 1024
 _UNSENT: Final = "client-request-unixmsec"
 """The server ignores it, and caches heads that do not change."""
 
-TokenSource: TypeAlias = Callable[[], str]
+type TokenSource = Callable[[], str]
 """Returns the token that is valid now."""
 
 

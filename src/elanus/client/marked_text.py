@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import secrets
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import pymilvus
 
-Fragment: TypeAlias = list[tuple[str, bool]]
+type Fragment = list[tuple[str, bool]]
 
 FRAGMENT_CHARACTERS: Final = 240
 LEADING_CHARACTERS: Final = 80

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from math import ceil
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import grpc
 
@@ -17,7 +17,7 @@ TIMEOUT_MS_MAX: Final = 99_999_999
 _CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
 _UNIMPLEMENTED: Final = grpc.StatusCode.UNIMPLEMENTED.value[0]
 
-Outcome: TypeAlias = bytes | Exception | None
+type Outcome = bytes | Exception | None
 """The response message, the error to raise, or None if the call was not made: a statement's is then left to
 pymilvus, and any other to gRPC."""
 

@@ -6,10 +6,10 @@ pymilvus ships no type information, and accepts any keyword. The methods under `
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Self, TypeAlias, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypedDict, Unpack
 
-Row: TypeAlias = dict[str, Any]
-Keys: TypeAlias = list[Any] | str | int
+type Row = dict[str, Any]
+type Keys = list[Any] | str | int
 
 
 if TYPE_CHECKING:

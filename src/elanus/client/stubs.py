@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from functools import cache, partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from google.protobuf.message_factory import GetMessageClass
 from pymilvus.grpc_gen import milvus_pb2
@@ -16,8 +16,8 @@ from elanus.client.routes import Outcome, Route
 _CONCURRENT: Final = ("Search", "HybridSearch")
 """The methods for which pymilvus requests a future only if its caller does, with `_async=True`."""
 
-Metadata: TypeAlias = Iterable[tuple[str, str]] | None
-RouteOf: TypeAlias = Callable[[str, Metadata], Route | None]
+type Metadata = Iterable[tuple[str, str]] | None
+type RouteOf = Callable[[str, Metadata], Route | None]
 
 
 @cache

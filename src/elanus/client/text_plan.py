@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.base.errors import ElanusError
 from elanus.model.filter_joining import TemplatedFilter, join_filters
@@ -13,7 +13,7 @@ from elanus.model.passages import DIGEST, has_passages
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import FunctionType
 
-Body: TypeAlias = dict[str, Any]
+type Body = dict[str, Any]
 
 DEFAULT_LIMIT: Final = 10
 FUSED_CANDIDATES: Final = 50

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-Matrix: TypeAlias = npt.NDArray[np.float32]
+type Matrix = npt.NDArray[np.float32]
 DIMENSIONS: Final = 96
 LATENT_DIMENSIONS: Final = 48
 _COVARIANCE_ROWS_MAX: Final = 10_000

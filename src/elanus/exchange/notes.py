@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
-from typing import NamedTuple, Self, TypeAlias
+from typing import NamedTuple, Self
 
 from elanus.base.errors import ElanusError
 
@@ -18,7 +18,7 @@ class Option(NamedTuple):
     value: str | bool = ""
 
 
-Wording: TypeAlias = Callable[[Option], str]
+type Wording = Callable[[Option], str]
 """Returns a front end's spelling of an option, or "" if it has no such option."""
 
 

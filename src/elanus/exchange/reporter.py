@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
-Progress: TypeAlias = Callable[[int], None]
+type Progress = Callable[[int], None]
 """Receives the count that a step has reached."""
 
 

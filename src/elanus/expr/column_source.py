@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Final, Protocol, runtime_checkable
 
 import numpy as np
 
@@ -16,7 +16,7 @@ SHRED_BYTES_MAX: Final = 256 * 1024 * 1024
 SHRED_ROW_BYTES: Final = 64
 """A large source may cache this much per row, enough for two JSON paths. Its process's budget still applies."""
 
-PlannedLookups: TypeAlias = dict[object, Any]
+type PlannedLookups = dict[object, Any]
 """The index lookup of each leaf on one source, or None. A filter's estimate and its evaluation share them."""
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 import msgspec
 import numpy as np
@@ -201,4 +201,4 @@ class MmrRanker(msgspec.Struct, frozen=True, kw_only=True):
     """Each run of this many candidates is used up before the next; 0 means all."""
 
 
-AnyRanker: TypeAlias = ReciprocalRank | WeightedRanker | MinMaxRanker | Decay | ModelRanker | MmrRanker
+type AnyRanker = ReciprocalRank | WeightedRanker | MinMaxRanker | Decay | ModelRanker | MmrRanker

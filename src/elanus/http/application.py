@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from elanus.http.grpc import Status
 from elanus.http.headers import Headers
@@ -46,9 +46,9 @@ class GrpcError(Exception):
         self.message = message
 
 
-UnaryHandler: TypeAlias = Callable[[bytes, GrpcCall], Awaitable[bytes]]
-StreamHandler: TypeAlias = Callable[[bytes, GrpcCall], AsyncIterator[bytes]]
-Resume: TypeAlias = Callable[[UnaryHandler | bytes | GrpcError], None]
+type UnaryHandler = Callable[[bytes, GrpcCall], Awaitable[bytes]]
+type StreamHandler = Callable[[bytes, GrpcCall], AsyncIterator[bytes]]
+type Resume = Callable[[UnaryHandler | bytes | GrpcError], None]
 """Ends a deferred call's wait: starts it with this handler, or answers it with this message or status."""
 
 
@@ -97,7 +97,7 @@ class HttpResponse:
     body: bytes = b""
 
 
-Respond: TypeAlias = Callable[[HttpRequest], Awaitable[HttpResponse]]
+type Respond = Callable[[HttpRequest], Awaitable[HttpResponse]]
 
 
 async def not_found(request: HttpRequest) -> HttpResponse:

@@ -11,7 +11,7 @@ built once and sent on any connection.
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from hpack import HPACKDecodingError
 from hpack.huffman_table import decode_huffman
@@ -19,7 +19,7 @@ from hpack.table import HeaderTable
 
 from elanus.http.limits import HEADER_TABLE_BYTES
 
-Headers: TypeAlias = tuple[tuple[bytes, bytes], ...]
+type Headers = tuple[tuple[bytes, bytes], ...]
 
 _STATIC: Final[tuple[tuple[bytes, bytes], ...]] = tuple(HeaderTable.STATIC_TABLE)
 _ENTRY_BYTES: Final = 32

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import cached_property
-from typing import Any, NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import msgspec
 import numpy as np
@@ -26,11 +26,11 @@ from elanus.index.parameters import Parameter, Setting
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
-Floats: TypeAlias = npt.NDArray[np.float32]
-Rows: TypeAlias = npt.NDArray[np.int64]
-Bools: TypeAlias = npt.NDArray[np.bool_]
-Bytes: TypeAlias = npt.NDArray[np.uint8]
-SearchParams: TypeAlias = Mapping[str, object]
+type Floats = npt.NDArray[np.float32]
+type Rows = npt.NDArray[np.int64]
+type Bools = npt.NDArray[np.bool_]
+type Bytes = npt.NDArray[np.uint8]
+type SearchParams = Mapping[str, object]
 """Search parameters as returned by `registry.validate_search`."""
 
 
@@ -46,10 +46,6 @@ class BestRows(NamedTuple):
         if len(self.rows) == 1:
             return self.rows.item(-1) >= 0
         return bool(self.rows[:, -1].min(initial=0) >= 0)
-
-
-Found: TypeAlias = BestRows
-"""An alias of `BestRows`, the scores and rows that a search returns, which index plug-ins may use."""
 
 
 class RowMask:

@@ -9,7 +9,7 @@ import json
 import math
 import re
 import sys
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -156,8 +156,8 @@ class ChoiceParameter(msgspec.Struct, frozen=True, tag="choice"):
         return next((choice for choice in self.choices if choice.upper() == text), None)
 
 
-Parameter: TypeAlias = IntegerParameter | NumberParameter | FlagParameter | ChoiceParameter
-Setting: TypeAlias = bool | int | float | str
+type Parameter = IntegerParameter | NumberParameter | FlagParameter | ChoiceParameter
+type Setting = bool | int | float | str
 """The parsed value of a parameter."""
 
 

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 
@@ -45,9 +45,6 @@ SPARE_CANDIDATES: Final = 8
 
 That scan rounds scores differently from brute force, so its top k alone could miss a row.
 """
-
-SearchRequest: TypeAlias = VectorSearch
-"""An alias of `VectorSearch`, the queries, k, metric and parameters of a search, which index plug-ins may use."""
 
 
 def search_planned(

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.base.call_ticket import Ticket
 from elanus.base.errors import ElanusError, InvariantError, OverloadedError, ReplyLostError, UnavailableError
@@ -19,11 +19,11 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.call_codes import ABANDONED_CODE
 from elanus.nodes.protocols.codec import RoleCall, encode_error, methods
 
-Report: TypeAlias = Callable[[BaseException], None]
+type Report = Callable[[BaseException], None]
 """Called with every unexpected exception."""
-Observe: TypeAlias = Callable[[str, int, float], None]
+type Observe = Callable[[str, int, float], None]
 """Called for every completed call with `Role.method`, the error code (0: success) and the duration in seconds."""
-CallHandler: TypeAlias = Callable[[bytes | memoryview], Coroutine[Any, Any, bytes]]
+type CallHandler = Callable[[bytes | memoryview], Coroutine[Any, Any, bytes]]
 
 CLIENT_CALLS_SHARE: Final = 0.9
 """Clients' reads leave the rest of the calls in flight to those that keep the cluster together."""

@@ -5,7 +5,7 @@ A step reads and writes columns by name: `$score`, `$id`, a field, or the output
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -47,7 +47,7 @@ class ModelRelevance(msgspec.Struct, frozen=True):
     params: dict[str, str]
 
 
-Expression: TypeAlias = Combine | DecayFactor | RoundTo | ModelRelevance
+type Expression = Combine | DecayFactor | RoundTo | ModelRelevance
 
 
 class Map(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain
 from operator import attrgetter
-from typing import Any, Final, Self, TypeAlias
+from typing import Any, Final, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -25,7 +25,7 @@ from elanus.base.errors import InvariantError
 from elanus.base.sorted_search import view_strings
 from elanus.model.types import DataType
 
-Values: TypeAlias = "npt.NDArray[Any] | pa.Array"
+type Values = npt.NDArray[Any] | pa.Array
 TAKE_BLOCK_ROWS: Final = 4096
 """Rows that `take_across` copies at once."""
 FEW_ROWS: Final = 64
@@ -41,8 +41,8 @@ _NO_MASKS: Final = frozenset((type(None),))
 _COPIED_BYTES_MAX: Final = 1 << 20
 _ITEMS: Final[Callable[[Column], list[Any]]] = attrgetter("items")
 
-Mask: TypeAlias = npt.NDArray[np.bool_]
-Rows: TypeAlias = npt.NDArray[np.int64]
+type Mask = npt.NDArray[np.bool_]
+type Rows = npt.NDArray[np.int64]
 
 NUMPY_DTYPES: Mapping[DataType, str] = {
     DataType.BOOL: "?",

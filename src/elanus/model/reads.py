@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -18,7 +18,7 @@ from elanus.model.types import ConsistencyLevel, DataType, Metric
 ELEMENT_POSITIONS_ID: Final = -1
 PARTITION_IDS_ID: Final = -2
 
-JsonPath: TypeAlias = tuple[str | int, ...]
+type JsonPath = tuple[str | int, ...]
 """The keys and indexes that lead to a value in a JSON field. Empty for a field's own value."""
 
 

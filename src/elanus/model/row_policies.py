@@ -6,14 +6,14 @@ A *principal* is the name of an end user that a trusted application sends with a
 from __future__ import annotations
 
 from enum import IntEnum, StrEnum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from elanus.base.errors import Action, ElanusError
 from elanus.model.requests import CollectionRequest
 
-Tags: TypeAlias = dict[str, Any]
+type Tags = dict[str, Any]
 """A principal's tags. Each is a string, a number, or a list of only strings or only numbers."""
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from elanus.model.requests import CollectionRequest
@@ -53,7 +51,7 @@ class AddIndexedField(msgspec.Struct, frozen=True, kw_only=True):
     index_params: dict[str, str] = {}
 
 
-SchemaChange: TypeAlias = AddFunctionField | AddStruct | DropField | DropFunctionField | AddPart | AddIndexedField
+type SchemaChange = AddFunctionField | AddStruct | DropField | DropFunctionField | AddPart | AddIndexedField
 
 
 class ChangeSchemaRequest(CollectionRequest, frozen=True, kw_only=True):

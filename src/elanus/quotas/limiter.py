@@ -8,7 +8,7 @@ seconds, plus one request.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -27,7 +27,7 @@ class RateLimit(msgspec.Struct, frozen=True):
     rate: float
 
 
-TakeTokens: TypeAlias = Callable[[tuple[RateLimit, ...], float], Awaitable[None]]
+type TakeTokens = Callable[[tuple[RateLimit, ...], float], Awaitable[None]]
 """Takes an amount from all of the limits, or from none and raises RateLimitError."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -51,7 +51,7 @@ class QuotaLevel(StrEnum):
     PARTITION = "partition"
 
 
-LevelRates: TypeAlias = Mapping[QuotaLevel, float]
+type LevelRates = Mapping[QuotaLevel, float]
 """The rate in units per second at each level that has a limit."""
 
 

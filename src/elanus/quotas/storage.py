@@ -6,7 +6,7 @@ Quotas are in MB (2^20 bytes), as in Milvus's settings and properties. A propert
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -19,7 +19,7 @@ from elanus.model.properties import (
 )
 from elanus.quotas.rates import QuotaLevel
 
-StorageQuotas: TypeAlias = Mapping[QuotaLevel, float]
+type StorageQuotas = Mapping[QuotaLevel, float]
 """The quota at each level that has one."""
 
 _COLLECTION_PROPERTIES: Final[Mapping[QuotaLevel, str]] = {

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from enum import StrEnum
 from io import BytesIO, StringIO
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -74,7 +74,7 @@ class CsvFormat(NamedTuple):
 
 
 PLAIN: Final = CsvFormat()
-_Rows: TypeAlias = "pa.RecordBatch | Sequence[Mapping[str, Any]]"
+type _Rows = pa.RecordBatch | Sequence[Mapping[str, Any]]
 
 
 class FileChunk(NamedTuple):

@@ -7,7 +7,7 @@ preserved as written, down to the digits of its numbers. Of duplicate keys, only
 from __future__ import annotations
 
 import re
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NoReturn
 
 import msgspec
 import numpy as np
@@ -19,7 +19,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
 from elanus.rows.validate_column import validate_column_values
 
-Steps: TypeAlias = tuple[str | int, ...]
+type Steps = tuple[str | int, ...]
 """A path as object keys and array indexes."""
 STEPS_MAX: Final = 64
 INDEX: Final = r"0|[1-9][0-9]{0,8}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from elanus.base.lru import LruCache
 from elanus.model.columns import Column
@@ -19,7 +19,7 @@ from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
 
 LAYOUTS_MAX: Final = 64
 """Sets of column names cached for one schema."""
-Layout: TypeAlias = Sequence[tuple[FieldSchema, Callable[[Column, int], bool]]]
+type Layout = Sequence[tuple[FieldSchema, Callable[[Column, int], bool]]]
 """For each column of a request, its field and that field's `validate_column.storable_check`."""
 
 

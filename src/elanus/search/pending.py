@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from enum import StrEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -47,8 +47,8 @@ class PendingRead(msgspec.Struct, frozen=True):
     pin: AbstractContextManager[object] = _NO_PIN
 
 
-ReadResult: TypeAlias = Hits | QueryResult
-StartedRead: TypeAlias = ReadResult | PendingRead
+type ReadResult = Hits | QueryResult
+type StartedRead = ReadResult | PendingRead
 
 
 def defer(

@@ -18,7 +18,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -33,7 +33,7 @@ from elanus.model.segment import SegmentEntry
 from elanus.model.types import Metric
 from elanus.search.grouping.reduce import merge_searched
 
-ByNode: TypeAlias = Mapping[int, tuple[int, ...]]
+type ByNode = Mapping[int, tuple[int, ...]]
 
 PAUSE_MAX: Final = 64
 """The most consecutive searches that skip pruning, and search all segments at once, after pruning saved nothing."""

@@ -15,7 +15,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from functools import partial, reduce
 from itertools import chain, compress
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol
 
 import numpy as np
 
@@ -61,9 +61,9 @@ _JSON_TYPES: Final = {
 }
 _NO_ROWS: Final = np.empty(0, np.int64)
 
-PathKey: TypeAlias = tuple[int, json_shredding.Path, str]
+type PathKey = tuple[int, json_shredding.Path, str]
 """A field id, a JSON path, and which of the values there are sorted."""
-PathLeaf: TypeAlias = Compare | Between | InSet | Contains | IsNull
+PathLeaf = Compare | Between | InSet | Contains | IsNull
 
 
 class PathSource(Protocol):

@@ -7,7 +7,7 @@ that finds the graph dropped or far behind, searches the head. All state here ch
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Protocol, TypeAlias
+from typing import Protocol
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from elanus.base.process.memory_budget import RECLAIM_SHARE, MemoryBudget
@@ -17,7 +17,7 @@ from elanus.index.vectors import Vectors
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import Metric
 
-GraphKey: TypeAlias = tuple[int, Metric]
+type GraphKey = tuple[int, Metric]
 """A field id, and the metric by which its rows are linked."""
 
 

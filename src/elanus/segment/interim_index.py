@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TypeAlias
 from weakref import WeakValueDictionary
 
 from elanus.index.columns.sparse import SparseVectors
@@ -27,7 +26,7 @@ from elanus.index.scan.two_bit import TwoBitCodes
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
-Head: TypeAlias = TwoBitCodes | GrowingCodes | SparseHead
+type Head = TwoBitCodes | GrowingCodes | SparseHead
 
 
 def build_interim_head(

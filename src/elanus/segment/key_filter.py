@@ -7,7 +7,7 @@ in 250 passes. Filters are stored and sent, so the hash must never change.
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from zlib import crc32
 
 import numpy as np
@@ -15,7 +15,7 @@ import numpy.typing as npt
 
 from elanus.model.columns import BINARY, Rows, Values
 
-Words: TypeAlias = npt.NDArray[np.uint64]
+type Words = npt.NDArray[np.uint64]
 
 KEYS_PER_WORD: Final = 4
 _CHUNK_KEYS: Final = 8192

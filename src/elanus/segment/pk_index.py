@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -152,7 +152,7 @@ def _position(sorted_keys: Values, key: Key, *, after_equal: bool) -> int:
     return bisect(range(len(sorted_keys)), key, key=partial(_key_at, sorted_keys))
 
 
-_Run: TypeAlias = tuple[Values, Rows]
+type _Run = tuple[Values, Rows]
 """Sorted keys, and the row of each."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -25,7 +25,7 @@ from elanus.text.splitting import Utf8
 from elanus.text.synonyms import synonym_table
 from elanus.text.tokens import FilteredTerms, check_expansion
 
-Change: TypeAlias = Callable[[pa.Array], FilteredTerms]
+type Change = Callable[[pa.Array], FilteredTerms]
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -16,7 +16,7 @@ from elanus.text.parameters import Parameters
 from elanus.text.tokenizers import Tokenizer
 from elanus.text.tokens import Tokens, concatenate_tokens
 
-Identify: TypeAlias = Callable[[str], str]
+type Identify = Callable[[str], str]
 
 DEFAULT: Final = "default"
 """The name of the analyzer for languages that have none of their own."""

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
 from elanus.text.errors import AnalyzerError
 
-Parameters: TypeAlias = Mapping[str, Any]
+type Parameters = Mapping[str, Any]
 
 
 def decode_parameters(parameters: Parameters | str | None) -> dict[str, Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -15,7 +15,7 @@ from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.model.columns import Rows
 from elanus.text.errors import TextError
 
-Numbers: TypeAlias = npt.NDArray[np.int32]
+type Numbers = npt.NDArray[np.int32]
 EXPANSION_MAX: Final = 8
 EXPANSION_ALLOWANCE: Final = 1 << 20
 """Filters may turn each token into `EXPANSION_MAX` tokens on average, plus this many per batch of texts."""

@@ -7,7 +7,7 @@ The values of an ARRAY field are a MessagePack document of their own. A record w
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -55,7 +55,7 @@ _LIST_KINDS: Final = {
 }
 _BINARY_LISTS: Final = pa.large_list(BINARY)
 _LIST_NAMES: Final = {kind: name for name, kind in _LIST_KINDS.items()}
-_Column: TypeAlias = tuple[str, int, bytes | list[bytes], bytes | None]
+type _Column = tuple[str, int, bytes | list[bytes], bytes | None]
 
 
 class _Write(msgspec.Struct, array_like=True, gc=False):

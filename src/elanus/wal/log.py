@@ -10,9 +10,9 @@ the record's index in the batch. Positions are permanent and compare in log orde
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Buffer, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 import msgspec
 
@@ -20,12 +20,9 @@ from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import KIB
 from elanus.model.channel import Position
 
-if TYPE_CHECKING:
-    from collections.abc import Buffer
+type Payload = Buffer
 
-    Payload: TypeAlias = Buffer
-
-Confirm: TypeAlias = Callable[[], Awaitable[None]]
+type Confirm = Callable[[], Awaitable[None]]
 """Confirms the term with one meta transaction. Raises FencedError if another term has been assigned since."""
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -39,8 +39,7 @@ class StoredRecord(msgspec.Struct, frozen=True):
             raise TruncatedError(f"{self.path} was truncated") from None
 
 
-if TYPE_CHECKING:
-    Entry: TypeAlias = tuple[Position, Payload | StoredRecord]
+type Entry = tuple[Position, Payload | StoredRecord]
 
 BUFFERED_BYTES_MAX: Final = 32 * MIB
 """Limit on a channel's buffered records. A single record may exceed it."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cache, partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from google.protobuf.descriptor import FieldDescriptor
@@ -22,7 +22,7 @@ from elanus.model.read_limits import wait_and_claim
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import messages
 
-Estimate: TypeAlias = Callable[[bytes, int], int]
+type Estimate = Callable[[bytes, int], int]
 """Returns the memory of a decoded request in bytes, and may stop counting above the second argument."""
 
 ITEM_BYTES: Final = 128

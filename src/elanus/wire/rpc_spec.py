@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.access.authorize import Authorizer
 from elanus.access.policy import ANY
@@ -81,11 +81,11 @@ def visible_jobs(privileges: Authorizer, user: str, jobs: Iterable[JobReport]) -
     return tuple([job for job in jobs if may_manage(job.description.owner)])
 
 
-Decode: TypeAlias = Callable[[bytes, str], Any]
-Handle: TypeAlias = Callable[[Frontend, Any], Awaitable[Any]]
-Encode: TypeAlias = Callable[[Any, Any], bytes]
-Refuse: TypeAlias = Callable[[Any, ElanusError], bytes]
-ReplyFilter: TypeAlias = Callable[[Authorizer, str, Any], Any]
+type Decode = Callable[[bytes, str], Any]
+type Handle = Callable[[Frontend, Any], Awaitable[Any]]
+type Encode = Callable[[Any, Any], bytes]
+type Refuse = Callable[[Any, ElanusError], bytes]
+type ReplyFilter = Callable[[Authorizer, str, Any], Any]
 
 
 @dataclass(frozen=True, slots=True)

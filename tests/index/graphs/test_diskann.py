@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from elanus.legacy.vamana import Adjacency, VamanaParams, link, link_back, thin
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -23,7 +24,6 @@ from elanus.index.errors import SearchParameterError
 from elanus.index.graphs.diskann import DiskAnn, Layout, pack
 from elanus.index.graphs.diskann_build import breadth_first, build_graph, distinct, entry_of
 from elanus.index.native.graph import KERNEL
-from elanus.legacy.vamana import Adjacency, VamanaParams, link, link_back, thin
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 

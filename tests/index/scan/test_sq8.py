@@ -6,6 +6,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from elanus.legacy.sq8_scan import Sq8Codes, search_coded
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
@@ -16,7 +17,6 @@ from elanus.index.scan.brute_force import search_exact
 from elanus.index.scan.faiss_kernels import faiss_metric
 from elanus.index.scan.refine import scalar_codes
 from elanus.index.vectors import Vectors, normalize
-from elanus.legacy.sq8_scan import Sq8Codes, search_coded
 from elanus.model.types import Metric
 
 METRICS = st.sampled_from([Metric.L2, Metric.IP, Metric.COSINE])

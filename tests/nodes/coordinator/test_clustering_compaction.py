@@ -11,7 +11,7 @@ import pytest
 
 from elanus.model.channel import ORIGIN
 from elanus.model.segment import FileRef, Manifest, SegmentEntry, ValueRange
-from elanus.nodes.coordinator.jobs.clustering_compaction import (
+from elanus.nodes.coordinator.jobs.compaction.clustering import (
     GROUP_SEGMENTS_MAX,
     PASSES_MAX,
     Order,

@@ -11,8 +11,8 @@ from elanus.model.requests import CreateCollectionRequest
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
-from elanus.nodes.coordinator.jobs import delete_resolution
-from elanus.nodes.coordinator.jobs.compaction_policy import replace_segments
+from elanus.nodes.coordinator.jobs.compaction import delete_resolution
+from elanus.nodes.coordinator.jobs.compaction.policy import replace_segments
 from elanus.nodes.coordinator.jobs.garbage_collector import SUPERSEDED_S, Collector
 from elanus.nodes.coordinator.jobs.scheduler import UPGRADE_CHECK_S
 from elanus.nodes.data.node import DataNode
@@ -106,7 +106,7 @@ def test_the_output_of_a_running_merge_receives_later_deletes(monkeypatch: pytes
             return outputs
 
         monkeypatch.setattr(DataNode, "compact", held)
-        monkeypatch.setattr("elanus.nodes.coordinator.jobs.merges.merge_s", lambda inputs: 60.0)
+        monkeypatch.setattr("elanus.nodes.coordinator.jobs.compaction.merges.merge_s", lambda inputs: 60.0)
         client = await two_segments(world)
         await delete(client, range(30))
         await delete(client, range(95, 105))

@@ -32,8 +32,8 @@ from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile, Manifest
 from elanus.model.types import DataType
-from elanus.nodes.coordinator.jobs import import_files
-from elanus.nodes.coordinator.jobs import imports as import_jobs
+from elanus.nodes.coordinator.jobs.imports import listing as import_files
+from elanus.nodes.coordinator.jobs.imports import manager as import_jobs
 from elanus.nodes.data import imports
 from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.node import DataNode

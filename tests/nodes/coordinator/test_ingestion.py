@@ -164,7 +164,7 @@ def test_a_burst_is_indexed_before_its_merge_only_while_it_is_searched(
     built_rows: list[int],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("elanus.nodes.coordinator.jobs.compaction_policy.BURST_ROWS_MIN", 1050)
+    monkeypatch.setattr("elanus.nodes.coordinator.jobs.compaction.policy.BURST_ROWS_MIN", 1050)
     monkeypatch.setattr("elanus.nodes.coordinator.jobs.index_builds.build_s", lambda *_: 45.0)
 
     async def scenario(world: World) -> None:

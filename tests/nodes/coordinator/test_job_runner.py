@@ -13,7 +13,7 @@ from elanus.base.errors import StorageError
 from elanus.model.errors import BadParameterError
 from elanus.model.jobs import CancelJobRequest, JobDescription, JobKind, JobOwner, JobState
 from elanus.model.snapshots import SnapshotRequest
-from elanus.nodes.coordinator.jobs import compaction_jobs
+from elanus.nodes.coordinator.jobs.compaction import manual_job as compaction_jobs
 from elanus.nodes.coordinator.jobs.runner import READ_ONLY, RequestedJob
 from elanus.objects.remote import ExpiredCredentialsError, StoreRefusesError
 from elanus.testing.harness.standalone import World, play

@@ -35,7 +35,8 @@ from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry, Tex
 from elanus.model.types import CompactionStatus, DataType, IndexStatus
 from elanus.nodes import task_cost
 from elanus.nodes.coordinator.jobs import background_tasks
-from elanus.nodes.coordinator.jobs.compaction_policy import (
+from elanus.nodes.coordinator.jobs.compaction.manual import ManualCompactions, Merge
+from elanus.nodes.coordinator.jobs.compaction.policy import (
     CompactionPolicy,
     LiveDefinitions,
     drop_files,
@@ -45,7 +46,6 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     plan_rewrites,
     replace_segments,
 )
-from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.data.memory import FREE_BYTES_TTL_S, WAIT_S_MAX, TaskMemory
 from elanus.nodes.data.node import DataNode

@@ -15,7 +15,7 @@ from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.coordinator.jobs.join_policy import Hold, JoinFacts, find_obstacle, plan_join
+from elanus.nodes.coordinator.jobs.compaction.join_policy import Hold, JoinFacts, find_obstacle, plan_join
 
 KEY = FieldSchema(100, "id", DataType.INT64, is_primary=True)
 VECTOR = FieldSchema(101, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "768"})

@@ -27,8 +27,8 @@ from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, Com
 from elanus.model.segment import SegmentEntry
 from elanus.model.snapshots import CreateSnapshotRequest, SnapshotRequest
 from elanus.model.types import CompactionStatus
-from elanus.nodes.coordinator.jobs import joins
-from elanus.nodes.coordinator.jobs.join_policy import Hold
+from elanus.nodes.coordinator.jobs.compaction import joins
+from elanus.nodes.coordinator.jobs.compaction.join_policy import Hold
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask

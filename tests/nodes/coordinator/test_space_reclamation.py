@@ -5,8 +5,8 @@ from unittest import mock
 
 import numpy as np
 import pytest
-
 from elanus.legacy.delete_files import MERGED_FILES_MIN, merge_delete_files, plan_delete_merge
+
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField

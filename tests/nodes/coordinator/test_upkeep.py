@@ -72,7 +72,7 @@ def machine(
 
 # --- what is rewritten ----------------------------------------------------------------------------------------------
 def test_compaction_leaves_alone_what_it_would_not_change(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("elanus.nodes.coordinator.jobs.delete_resolution.DELAY_RATIO", 1e9)
+    monkeypatch.setattr("elanus.nodes.coordinator.jobs.compaction.delete_resolution.DELAY_RATIO", 1e9)
 
     async def scenario(world: World) -> None:
         client = Client(world)

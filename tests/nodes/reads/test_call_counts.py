@@ -63,7 +63,7 @@ async def count_calls(request: Awaitable[Any]) -> int:
     def profile(frame: FrameType, event: str, _: object) -> None:
         nonlocal count
         name = frame.f_code.co_filename
-        count += event == "call" and name.startswith(PACKAGE) and "testing" not in name and "compat" not in name
+        count += event == "call" and name.startswith(PACKAGE) and "testing" not in name
 
     sys.setprofile(profile)
     try:

@@ -12,13 +12,13 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import pytest
+from elanus.legacy.plain_search import is_plain_search
 from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.index.effort import plan_with_effort
 from elanus.index.planner import VectorSearchPlan
 from elanus.index.scan import interim
-from elanus.legacy.plain_search import is_plain_search
 from elanus.model.columns import Column
 from elanus.model.requests import AddFieldRequest, Consistency, SearchReply, SearchRequest
 from elanus.model.schema import FieldSchema

@@ -19,9 +19,9 @@ from elanus.model.channel import ORIGIN
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.coordinator.api.snapshots import Snapshots
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundTasks
+from elanus.nodes.coordinator.jobs.compaction.merges import Merges
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
-from elanus.nodes.coordinator.jobs.imports import ImportJobRunner
-from elanus.nodes.coordinator.jobs.merges import Merges
+from elanus.nodes.coordinator.jobs.imports.manager import ImportJobRunner
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import WriteReply

@@ -17,7 +17,7 @@ from elanus.model.requests import CollectionRequest, Consistency
 from elanus.model.schema import FieldSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.coordinator.jobs import merges
+from elanus.nodes.coordinator.jobs.compaction import merges
 from elanus.nodes.data import node as data_node
 from elanus.search import masks, selection
 from elanus.testing.client import FIELDS, Client, row

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from difflib import get_close_matches
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.app.commands.terminal import escape_controls
 
-Post: TypeAlias = Callable[[str, Mapping[str, Any]], Any]
+type Post = Callable[[str, Mapping[str, Any]], Any]
 
 SUGGESTED_NAMES_MAX: Final = 3
 LISTED_NAMES_MAX: Final = 12

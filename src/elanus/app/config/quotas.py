@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from msgspec import Meta
 
@@ -11,7 +11,7 @@ from elanus.model.schema_limits import DEFAULT_LIMITS, HIGHEST_LIMITS, SchemaLim
 from elanus.quotas.counts import CountLimits
 from elanus.quotas.rates import Quota, QuotaLimits, parse_rates
 
-Rate: TypeAlias = str
+type Rate = str
 _DEFAULT_COUNTS: Final = CountLimits()
 
 

@@ -11,7 +11,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Mapping
 from enum import IntEnum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -41,7 +41,7 @@ class Event(msgspec.Struct, frozen=True):
         return msgspec.json.encode(body, enc_hook=str).decode()
 
 
-Sink: TypeAlias = Callable[[Event], None]
+type Sink = Callable[[Event], None]
 
 
 def standard_error(event: Event) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.base.addresses import parse_address, split_login
 from elanus.base.errors import ElanusError
@@ -15,7 +15,7 @@ from elanus.functions.providers.documented import EMBEDDING_USAGE
 from elanus.model import prompts
 from elanus.model.schema import EXTRA_INPUTS
 
-Model: TypeAlias = str | dict[str, str]
+type Model = str | dict[str, str]
 """A local model's name, which is empty for the default, or the parameters of an embedding function."""
 
 MULTILINGUAL_MODEL: Final = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from importlib.metadata import version
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import pyarrow as pa
 
@@ -17,7 +17,7 @@ from elanus.exchange.schema.proposal import Proposal
 from elanus.exchange.schema.survey import FAULTS_SHOWN
 from elanus.exchange.tables.coercion import describe_row, fit_rows
 
-OnFaults: TypeAlias = Callable[[Sequence[RowFault]], None]
+type OnFaults = Callable[[Sequence[RowFault]], None]
 
 
 class BadRowsError(ElanusError):

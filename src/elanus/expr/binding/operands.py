@@ -6,7 +6,7 @@ A term is a constant, an operand (one value per row), arithmetic on an operand, 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -84,7 +84,7 @@ class Predicate(msgspec.Struct, frozen=True):
     elements: MatchElements | None = None
 
 
-Term: TypeAlias = Constant | Operand | ArithmeticTerm | LengthTerm | TimeTerm | IntervalTerm | ShiftedTerm | Predicate
+type Term = Constant | Operand | ArithmeticTerm | LengthTerm | TimeTerm | IntervalTerm | ShiftedTerm | Predicate
 
 
 def label(term: Term) -> str:

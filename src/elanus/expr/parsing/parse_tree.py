@@ -5,12 +5,12 @@ Every node carries the half-open character range [start, end) of its source text
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 import numpy as np
 
-PathStep: TypeAlias = str | int
+type PathStep = str | int
 
 
 class Node(msgspec.Struct, frozen=True):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
@@ -308,7 +308,7 @@ def _bedrock(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingF
     )
 
 
-MakeForm: TypeAlias = Callable[[ProviderConfig, Output, Clock], EmbeddingForm]
+type MakeForm = Callable[[ProviderConfig, Output, Clock], EmbeddingForm]
 FORMS: Final[Mapping[str, MakeForm]] = {
     "openai": _openai,
     "azure_openai": _azure,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -13,7 +13,7 @@ from elanus.functions.providers.embedding import huggingface_endpoint, tei_trunc
 from elanus.functions.providers.endpoint import Endpoint, ProviderConfig, without_empty
 from elanus.model.errors import RequestError
 
-IndexedScores: TypeAlias = list[tuple[int, float]]
+type IndexedScores = list[tuple[int, float]]
 """Pairs of a text's index in the request and its score."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 import msgspec
 import numpy as np
@@ -14,8 +14,8 @@ from elanus.model.errors import RequestError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
-Vectors: TypeAlias = npt.NDArray[Any]
-Scores: TypeAlias = npt.NDArray[np.float32]
+type Vectors = npt.NDArray[Any]
+type Scores = npt.NDArray[np.float32]
 
 _FLOATS: Final = msgspec.json.Decoder(list[float])
 _BYTES: Final = msgspec.json.Decoder(list[Annotated[int, msgspec.Meta(ge=-128, le=127)]])

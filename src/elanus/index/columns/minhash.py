@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -22,7 +22,7 @@ from elanus.index.parameters import INT32_MAX, ChoiceParameter, FlagParameter, I
 from elanus.model.schema import FieldSchema
 from elanus.model.types import Metric
 
-Numbers: TypeAlias = npt.NDArray[np.unsignedinteger[Any]]
+type Numbers = npt.NDArray[np.unsignedinteger[Any]]
 
 FUNCTION_BITS: Final = 32
 """The width, in bits, of the hash values that the MinHash function produces."""

@@ -9,7 +9,7 @@ text kernel (`text.native.growing_postings`), and has a NumPy fallback with the 
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -23,7 +23,7 @@ from elanus.text.native.structs import BLOCK as BLOCK
 from elanus.text.native.structs import LIST_COUNT as LIST_COUNT
 from elanus.text.native.structs import POSTING as POSTING
 
-Postings: TypeAlias = npt.NDArray[Any]
+type Postings = npt.NDArray[Any]
 """A structured array of (dimension, row, weight) records: the non-zero entries of sparse vectors."""
 
 

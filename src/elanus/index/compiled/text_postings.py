@@ -9,7 +9,7 @@ same results. The kernel checks no access, so arrays must have the types that th
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -24,7 +24,7 @@ from elanus.text.native.postings import measure_scratch
 from elanus.text.native.structs import DEFERRED_SHARE as DEFERRED_SHARE
 from elanus.text.native.structs import WINDOW as WINDOW
 
-TermEntries: TypeAlias = npt.NDArray[Any]
+type TermEntries = npt.NDArray[Any]
 """A structured array (`text_format.ENTRY`) with one record per term, which says where its postings are stored."""
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 import numpy as np
@@ -44,7 +44,7 @@ Above it, the rows have similar norms only because they all lie far from the ori
 matters because short L2 queries are scaled up to the norm of normalized rows, for more accurate PQ distances.
 """
 
-Advance: TypeAlias = Callable[[np.ndarray, BeamQueries, Records, BeamState], int]
+type Advance = Callable[[np.ndarray, BeamQueries, Records, BeamState], int]
 
 
 class NodeGroups(Protocol):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from itertools import accumulate, pairwise
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -49,7 +49,7 @@ class PostingChunks:
         self.size_bytes = sum(chunk.size_bytes for chunk in chunks)
 
 
-SparseHead: TypeAlias = PostingsIndex | TextPostings | PostingChunks
+SparseHead = PostingsIndex | TextPostings | PostingChunks
 
 
 def _as_chunks(head: SparseHead) -> PostingChunks:
@@ -100,7 +100,7 @@ class SparsePart(NamedTuple):
     postings: InvertedIndex[Any] | None
 
 
-_MaskedParts: TypeAlias = list[tuple[SparsePart, RowMask | None]]
+type _MaskedParts = list[tuple[SparsePart, RowMask | None]]
 
 
 def _slice_mask(mask: RowMask | None, part: SparsePart) -> RowMask | None:

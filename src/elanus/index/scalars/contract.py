@@ -7,16 +7,16 @@ its sorted distinct values, and an *ordinal* is a position among them.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from elanus.expr.binding.bound_tree import RowLeaf
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.model.columns import Mask, Rows, Values
 from elanus.model.types import DataType
 
-KeyOrdinals: TypeAlias = range | Rows
+type KeyOrdinals = range | Rows
 """Positions in an index's sorted distinct values, as a range or as an ascending array."""
-Path: TypeAlias = tuple[str | int, ...]
+type Path = tuple[str | int, ...]
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import chain, compress, count
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -56,7 +56,7 @@ A column with more paths typically uses objects as maps, so each of the further 
 """
 
 
-Spans: TypeAlias = tuple[tuple[int, int], ...]
+type Spans = tuple[tuple[int, int], ...]
 """The (start, stop) range that one JSON path occupies in each section of the index file."""
 
 

@@ -8,7 +8,7 @@ postings of the keys that match.
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -32,7 +32,7 @@ WHOLE_PAGES_MAX: Final = 4
 Later lookups then have no pages to choose or read.
 """
 
-KeyPredicate: TypeAlias = Compare | Between | InSet | Like | Contains
+type KeyPredicate = Compare | Between | InSet | Like | Contains
 
 
 def build_fences(name: str, keys: Values) -> dict[str, npt.NDArray[Any]]:

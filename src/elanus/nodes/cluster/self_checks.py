@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.base.errors import DiskFullError, ElanusError, OverloadedError, StorageError, UnforeseenError
 from elanus.base.runtime.error_isolation import isolate_errors
@@ -27,7 +27,7 @@ from elanus.model.fitness import DISK, PEER, STORE, STORE_WRITES, Check, CheckRe
 from elanus.objects import paths
 from elanus.objects.store import ObjectStore, watch_requests
 
-Probe: TypeAlias = Callable[[], Coroutine[Any, Any, object]]
+type Probe = Callable[[], Coroutine[Any, Any, object]]
 
 PERIOD_S_MIN: Final = 6.0
 """The period is the lease, but no less than this: a busy process may be silent for a few seconds."""

@@ -31,9 +31,9 @@ from elanus.nodes.coordinator.api.snapshots import Snapshots
 from elanus.nodes.coordinator.balance.eviction_room import has_room
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.enforcement.rate_limit_shares import RateLimitShares
-from elanus.nodes.coordinator.jobs.compaction_jobs import list_compactions
+from elanus.nodes.coordinator.jobs.compaction.joins import Joins
+from elanus.nodes.coordinator.jobs.compaction.manual_job import list_compactions
 from elanus.nodes.coordinator.jobs.idle_recorder import IdleRecorder
-from elanus.nodes.coordinator.jobs.joins import Joins
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols import contracts
 from elanus.nodes.protocols.facade import attach_calls

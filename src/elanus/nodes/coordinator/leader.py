@@ -61,9 +61,9 @@ from elanus.nodes.coordinator.enforcement.cache_invalidation import CacheInvalid
 from elanus.nodes.coordinator.enforcement.disk_quotas import DiskQuotas
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
-from elanus.nodes.coordinator.jobs.imports import ImportManager
+from elanus.nodes.coordinator.jobs.imports.manager import ImportManager
+from elanus.nodes.coordinator.jobs.imports.read_only import withdraw_announcements
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
-from elanus.nodes.coordinator.jobs.read_only_imports import withdraw_announcements
 from elanus.nodes.coordinator.jobs.runner import JobRunner
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits

@@ -26,8 +26,8 @@ import types
 import typing
 from collections.abc import Callable, Sequence
 from enum import Enum
-from functools import cache, partial
-from operator import attrgetter
+from functools import cache, partial, reduce
+from operator import attrgetter, or_
 from typing import Any, Final, NamedTuple, cast
 
 import msgspec
@@ -370,13 +370,13 @@ def _pair(kind: Any) -> _Pair:
 
 
 def _made_pair(kind: Any) -> _Pair:
+    kind = expand_alias(kind)
     origin, arguments = typing.get_origin(kind), typing.get_args(kind)
-    aliased = getattr(origin, "__value__", None)  # From NumPy 2.5 on, `NDArray` is made by a `type` statement.
-    if origin is np.ndarray or typing.get_origin(aliased) is np.ndarray:
+    if origin is np.ndarray:
         return _LEAVES[np.ndarray]
     if kind in _LEAVES:
         return _LEAVES[kind]
-    if origin in (types.UnionType, typing.Union):
+    if origin is types.UnionType:
         members = [one for one in arguments if one is not type(None)]
         inner = _pair(members[0]) if len(members) == 1 else _union(members)
         return _optional(inner) if len(members) < len(arguments) else inner
@@ -387,6 +387,21 @@ def _made_pair(kind: Any) -> _Pair:
     if origin is dict:
         return _mapping(_pair(arguments[0]), _pair(arguments[1]))
     return _class_pair(kind)
+
+
+def expand_alias(kind: Any) -> Any:
+    """Return the annotation that a `type` statement names, also in a union's members.
+
+    Nested unions are flattened, so that an alias does not change the index that a member is sent with.
+    """
+    origin = typing.get_origin(kind)
+    if isinstance(kind, typing.TypeAliasType):
+        return expand_alias(kind.__value__)
+    if isinstance(origin, typing.TypeAliasType):
+        return expand_alias(origin.__value__[typing.get_args(kind)])
+    if origin is types.UnionType:
+        return reduce(or_, map(expand_alias, typing.get_args(kind)))
+    return kind
 
 
 def _class_pair(kind: Any) -> _Pair:
@@ -491,7 +506,7 @@ class RoleCall(NamedTuple):
 
 @cache
 def methods(protocol: type) -> dict[str, RoleCall]:
-    """Return the codecs of a protocol's methods, by name. An alias of a former method is none."""
+    """Return the codecs of a protocol's methods, by name."""
     found = {}
     for name, function in inspect.getmembers_static(protocol, inspect.iscoroutinefunction):
         hints = typing.get_type_hints(function)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 import msgspec
 
@@ -11,7 +11,7 @@ from elanus.model.explain import Advice, WhyNot
 from elanus.model.requests import HybridSearchRequest, QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.nodes.protocols.call_traits import Effect, call
 
-ReadRequest: TypeAlias = SearchRequest | HybridSearchRequest | QueryRequest
+type ReadRequest = SearchRequest | HybridSearchRequest | QueryRequest
 
 
 class ExplainReply(msgspec.Struct, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import msgspec
 
@@ -17,7 +17,7 @@ from elanus.model.channel import Position
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.nodes.protocols.call_traits import Effect, call
 
-ReadOutcome: TypeAlias = Hits | QueryResult | ElanusError
+type ReadOutcome = Hits | QueryResult | ElanusError
 
 
 class ShardReads(msgspec.Struct, frozen=True, kw_only=True):

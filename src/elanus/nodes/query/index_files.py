@@ -15,7 +15,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.errors import CorruptedError, ElanusError
@@ -63,7 +63,7 @@ FAILED_SEGMENTS_MAX: Final = 4096
 FAILURE_WARNINGS_MAX: Final = 4
 """The most distinct causes of failed index loads that the node's status reports."""
 
-OpenedIndex: TypeAlias = VectorIndex | ScalarIndex | ColdForm
+type OpenedIndex = VectorIndex | ScalarIndex | ColdForm
 
 
 @dataclass(slots=True)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
@@ -67,7 +67,7 @@ The loop has other work too, so at this load it has almost no idle time.
 """
 _IS_RESIDENT: Final = attrgetter("is_resident")
 
-_Planner: TypeAlias = "partial[FilteredPlan[Any]]"
+type _Planner = partial[FilteredPlan[Any]]
 
 
 class _NoSpaceError(Exception):

@@ -11,7 +11,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from elanus.base.errors import UnavailableError
@@ -40,8 +40,8 @@ This applies only while the file's collection has not been read yet.
 BACKGROUND_SEGMENTS_MAX: Final = 4
 """The most segments that are warmed up concurrently in the background."""
 
-_Step: TypeAlias = Callable[[], Awaitable[None]]
-Outage: TypeAlias = "asyncio.Future[None]"
+type _Step = Callable[[], Awaitable[None]]
+type Outage = asyncio.Future[None]
 """A future that completes when a failover begins, at which a load must stop waiting for warmup."""
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from elanus.base.errors import ElanusError, StorageError, UnavailableError
 from elanus.base.runtime.interfaces import Tasks
@@ -36,7 +36,7 @@ RETRY_S: Final = 0.5
 OWNER_RECHECK_S: Final = 10.0
 """A former owner may not know that it is one, so the channel's record is reread this often while no record arrives."""
 
-Records: TypeAlias = list[tuple[Position, memoryview]]
+type Records = list[tuple[Position, memoryview]]
 
 
 class ReplicationPeers(NamedTuple):

@@ -7,7 +7,7 @@ arguments apply on each call: the filter prunes segments, and the read timestamp
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from elanus.base.errors import UnavailableError
 from elanus.base.telemetry.metrics import METRICS
@@ -19,7 +19,7 @@ from elanus.model.segment import SegmentEntry
 from elanus.nodes.streaming.shard import Shard, View
 from elanus.segment.reader import Visibility
 
-Route: TypeAlias = tuple[tuple[int, ...], tuple[int, ...]]
+type Route = tuple[tuple[int, ...], tuple[int, ...]]
 """The ids of some nodes, and of the segments that are on each of exactly these."""
 
 UNPRUNED_SEGMENTS_MAX: Final = 4

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -328,7 +328,7 @@ class ShardReader(msgspec.Struct, eq=False):
         return _merge_sources(state, results)
 
 
-_NextStage: TypeAlias = Callable[[ReadState, list[ReadResult]], StartedRead]
+type _NextStage = Callable[[ReadState, list[ReadResult]], StartedRead]
 
 
 async def _await_sources(state: ReadState, sources: list[StartedRead], proceed: _NextStage) -> StartedRead:

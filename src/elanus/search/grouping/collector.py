@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -51,7 +51,7 @@ ENTRIES_MAX: Final = 1 << 19
 Queries that would exceed the limit together are searched a few at a time.
 """
 
-SearchSources: TypeAlias = Callable[[Sequence[Source], np.ndarray, int], Steps[Candidates]]
+type SearchSources = Callable[[Sequence[Source], np.ndarray, int], Steps[Candidates]]
 """A function (sources, query vectors, n) that finds each query's n nearest rows among some segments' rows (`Source`).
 
 Its result has a `frontier`, a bound on the scores of unseen rows, unless no row is left.

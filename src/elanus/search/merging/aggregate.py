@@ -9,7 +9,6 @@ sum, partial or final, does not fit INT64. `path_values` turns the values at a J
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -27,7 +26,7 @@ from elanus.search.merging.path_values import STATE_FUNCTIONS, combine_states, e
 from elanus.segment.reader import SegmentReader
 
 _MERGED = {"count": "sum", "sum": "sum", "min": "min", "max": "max"}
-_Source: TypeAlias = tuple[int, JsonPath]
+type _Source = tuple[int, JsonPath]
 
 
 def partial_groups(reader: SegmentReader, rows: Rows, aggregation: Aggregation, read_timestamp: int) -> QueryResult:

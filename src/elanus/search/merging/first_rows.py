@@ -7,7 +7,7 @@ result are looked up in each source that has returned only some of its rows and 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 from msgspec.structs import replace
@@ -28,7 +28,7 @@ GROWTH: Final = 4
 """The factor by which an ORDER BY query's limit grows for a retry, if newer rows have superseded too many results."""
 _KEYS: Final = "elanus_first_keys"
 
-ReadSources: TypeAlias = Callable[[ShardRead, Filter, Sequence[int]], Awaitable[Sequence[QueryResult]]]
+type ReadSources = Callable[[ShardRead, Filter, Sequence[int]], Awaitable[Sequence[QueryResult]]]
 """A function (read, bound filter, indexes) that runs the read on those nodes or segments, all at one timestamp."""
 
 

@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextvars import Context, copy_context
 from functools import partial
 from itertools import islice
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -36,7 +36,7 @@ from elanus.search.profiling import note_segment
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader
 
-Step: TypeAlias = tuple[float, Any]
+type Step = tuple[float, Any]
 """A unit of work: its estimated cost in microseconds, and a call without arguments that may run on any thread.
 
 A step that costs more than `INLINE_US_MAX` may have a list of calls instead. They may run concurrently, and the step's

@@ -8,7 +8,7 @@ scorers) is one entry, whose eviction calls `forget_derived`. Use the cache on t
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 from weakref import ref
 
 import msgspec
@@ -24,7 +24,7 @@ NOTED_FILTERS_MAX: Final = 4096
 UNMEASURED_US_MAX: Final = 5000.0
 """Reads may do this much estimated work, and derive a few megabytes, before their segments are measured."""
 
-Key: TypeAlias = tuple[Hashable, ...]
+type Key = tuple[Hashable, ...]
 _HELD: Final = "held"
 
 

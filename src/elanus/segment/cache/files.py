@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from elanus.base.cache_miss import CacheMissError
 from elanus.base.thresholds import Thresholds
@@ -21,7 +21,7 @@ HALF_LIFE_S: Final = 600.0
 
 type Opener[T] = Callable[[memoryview], Awaitable[T]]
 type LazyOpener[T] = Callable[[memoryview, BlockVerifier], Awaitable[T]]
-Demand: TypeAlias = "Mapping[CachedFile[Any], set[int] | None]"
+type Demand = Mapping[CachedFile[Any], set[int] | None]
 """Files to open, each with the blocks to fetch, or None for all."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -22,7 +22,7 @@ NEAR_COPY_SHARE, ZERO_SHARE, SECOND_MODEL_SHARE = 0.15, 0.1, 0.2
 MINORITY_SHARE: Final = 0.04
 REWRITES: Final = 60
 
-_Pair: TypeAlias = tuple[np.ndarray, np.ndarray]
+type _Pair = tuple[np.ndarray, np.ndarray]
 """Rows (n, dim) and queries (q, dim)."""
 
 

@@ -12,7 +12,7 @@ import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol
 
 import numpy as np
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from elanus.wal.log import Payload
 
 PCHANNEL: Final = "elanus-dml_0"
-Entry: TypeAlias = tuple[Position, bytes]
+type Entry = tuple[Position, bytes]
 
 
 class LogHarness(Protocol):
@@ -39,7 +39,7 @@ class LogHarness(Protocol):
         ...
 
 
-Case: TypeAlias = Callable[[LogHarness], Awaitable[None]]
+type Case = Callable[[LogHarness], Awaitable[None]]
 
 
 async def confirmed() -> None:

@@ -10,7 +10,7 @@ import asyncio
 from bisect import bisect_left, bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from elanus.base.errors import CorruptedError, ElanusError, FencedError, StorageError
 from elanus.base.runtime.interfaces import Tasks
@@ -23,7 +23,7 @@ from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
 
-Pause: TypeAlias = Callable[[], Awaitable[None]]
+type Pause = Callable[[], Awaitable[None]]
 
 
 async def _at_once() -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.access.changes import CreateRole, DropRole
 from elanus.access.policy import Role
@@ -45,9 +45,9 @@ from elanus.model.types import DataType, LoadStatus
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.testing.client import FIELDS, Client, ClientEnvironment, row
 
-Catalog: TypeAlias = dict[str, Any]
-Call: TypeAlias = Coroutine[Any, Any, Any]
-Step: TypeAlias = tuple[Call, Catalog]
+type Catalog = dict[str, Any]
+type Call = Coroutine[Any, Any, Any]
+type Step = tuple[Call, Catalog]
 """A call and the catalog entries it changes; None marks a removed entry."""
 
 COLLECTIONS_MAX: Final = 4

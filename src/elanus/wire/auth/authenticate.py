@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from hashlib import blake2b
 from hmac import compare_digest
 from math import inf
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from elanus.access.api_keys import TOKEN_PREFIX, hash_token, parse_key_id
 from elanus.access.authorize import Authorizer
@@ -77,7 +77,7 @@ NO_HASH: Final = "$2b$10$8HsZ/OD9znLeKa9CYDYnLeQxLewN2ukKeYKljzXsxyqFSplBaVzxC"
 It is checked for unknown users, so that response times do not reveal which users exist.
 """
 
-Source: TypeAlias = tuple[str, str]
+type Source = tuple[str, str]
 """A user name and a client address."""
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -10,7 +10,7 @@ from msgspec import Meta
 from elanus.wire.rest import bodies as b
 
 MAP_POINTS_MAX: Final = 50_000
-ExportFormat: TypeAlias = Literal["parquet", "jsonl", "csv"]
+type ExportFormat = Literal["parquet", "jsonl", "csv"]
 
 
 # --- bodies ---------------------------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ parts, which are copied only once their level is complete.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -44,7 +44,7 @@ _METRIC_MEMBERS: Final = _members(1, 4, 3, 2, 2)
 _FIELD_MEMBERS: Final = {**_members(3, 4, 7, _SINGLE_MEMBER, 6), DataType.JSON: 8}
 _DELIMITED, _FOUR_BYTES, _EIGHT_BYTES = 2, 5, 1
 """Protobuf wire types."""
-_Parts: TypeAlias = list[writer.RowPart]
+type _Parts = list[writer.RowPart]
 """The parts that are concatenated to form each row."""
 
 

@@ -5,7 +5,7 @@ Milvus uses one call, AlterCollectionSchema, for most additions and drops.
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import Any
 
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.requests import AddFieldRequest, ChangeFunctionRequest
@@ -28,7 +28,7 @@ from elanus.wire.convert.schemas import (
 )
 from elanus.wire.proto.parse import parse
 
-Changes: TypeAlias = AddFieldRequest | ChangeFunctionRequest | ChangeSchemaRequest
+type Changes = AddFieldRequest | ChangeFunctionRequest | ChangeSchemaRequest
 
 
 def decode_alter_schema(data: bytes, database: str) -> Changes:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache, lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -36,12 +36,12 @@ CACHED_FIELDS_MAX: Final = 4096
 PADDING_MAX: Final = 2
 """Largest ratio of padded size to content at which rows are assembled in a rectangular table."""
 
-Lengths: TypeAlias = npt.NDArray[np.int64]
-ByteRows: TypeAlias = tuple[npt.NDArray[np.uint8], Lengths]
+type Lengths = npt.NDArray[np.int64]
+type ByteRows = tuple[npt.NDArray[np.uint8], Lengths]
 """The bytes of all rows, and the length of each row."""
-RowPart: TypeAlias = bytes | tuple[npt.NDArray[np.uint8], Lengths | int]
+type RowPart = bytes | tuple[npt.NDArray[np.uint8], Lengths | int]
 """One part of every row: constant bytes, or per-row bytes with their lengths (one int if all are equal)."""
-Part: TypeAlias = bytes | memoryview
+type Part = bytes | memoryview
 """A piece of a message. A memoryview must have single-byte items, so that `len` is its size."""
 
 

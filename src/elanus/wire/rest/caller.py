@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -23,7 +23,7 @@ from elanus.wire.status import missing_collection_text
 JSON_BYTE_US: Final = 0.02
 """Cost per byte of converting JSON to values or columns, or back."""
 
-Perform: TypeAlias = Callable[[str, Any], Awaitable[Any]]
+type Perform = Callable[[str, Any], Awaitable[Any]]
 """Runs the named call of `wire.rpc_table` on a request value and returns the reply value."""
 
 
@@ -74,11 +74,11 @@ class BadKeyError(RestError):
         super().__init__(f"please check the primary key and its' type can only in [int, string], error: {error}")
 
 
-Exchange: TypeAlias = Callable[[str, dict[str, Any], str], Awaitable[Any]]
+type Exchange = Callable[[str, dict[str, Any], str], Awaitable[Any]]
 """Runs the named call on a request message with these fields, in a database, and returns the response message."""
-Make: TypeAlias = Callable[[Call, Any], Awaitable[Any]]
+type Make = Callable[[Call, Any], Awaitable[Any]]
 """Like `Perform`, for a call that is not in the table; see `rpc_spec.internal_call`."""
-Claim: TypeAlias = Callable[[bytes, Estimate], Awaitable[AbstractContextManager[None]]]
+type Claim = Callable[[bytes, Estimate], Awaitable[AbstractContextManager[None]]]
 """`request_size.claim_decoding` in this process."""
 
 

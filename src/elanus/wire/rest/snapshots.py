@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -25,7 +25,7 @@ from elanus.model.snapshots import (
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller
 
-_RestHandler: TypeAlias = Callable[[RestCaller, Any], Coroutine[Any, Any, Any]]
+type _RestHandler = Callable[[RestCaller, Any], Coroutine[Any, Any, Any]]
 
 
 class SnapshotBody(b.CollectionBody, frozen=True, kw_only=True):

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.access.identity import Identity
 from elanus.base.errors import Action, ElanusError
@@ -42,8 +42,8 @@ LOGIN_FOLD_S: Final = 60.0
 """Equal logins are logged once in this time."""
 FOLDED_LOGINS_MAX: Final = 4096
 
-AuditEvent: TypeAlias = dict[str, Any]
-WriteEvents: TypeAlias = Callable[[Sequence[AuditEvent], bool], None]
+type AuditEvent = dict[str, Any]
+type WriteEvents = Callable[[Sequence[AuditEvent], bool], None]
 """Appends events, and syncs them if its second argument is set. Blocks. Raises OSError."""
 
 _LOST: Final = METRICS.counter("elanus_audit_lost_total", "Audit events that could not be written.").of()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from elanus.base.lru import LruCache
 from elanus.base.telemetry.metrics import SECONDS_BUCKETS, Histogram
@@ -16,7 +16,7 @@ IDLE_S: Final = 900.0
 """When all labels are taken, a collection without requests for this long gives up its own."""
 LOOKUPS_MAX: Final = 8192
 
-Labels: TypeAlias = tuple[str, str]
+type Labels = tuple[str, str]
 """A database and a collection."""
 
 

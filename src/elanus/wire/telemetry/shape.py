@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from elanus.model.requests import HybridSearchRequest, QueryRequest, SearchRequest
 
-ReadRequest: TypeAlias = SearchRequest | HybridSearchRequest | QueryRequest
+type ReadRequest = SearchRequest | HybridSearchRequest | QueryRequest
 
 FILTER_CHARACTERS_READ: Final = 1 << 16
 TEXT_CHARACTERS_MAX: Final = 1000

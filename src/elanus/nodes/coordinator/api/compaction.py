@@ -9,11 +9,11 @@ from elanus.model.requests import (
     CompactRequest,
 )
 from elanus.nodes.coordinator.api.base import Service, run_shielded
-from elanus.nodes.coordinator.jobs.compaction_jobs import begin_compaction, describe_compaction
+from elanus.nodes.coordinator.jobs.compaction.manual_job import begin_compaction, describe_compaction
 
 
 class Compaction(Service):
-    """Starts manual compactions and reports their progress; see `jobs.compaction_jobs`."""
+    """Starts manual compactions and reports their progress; see `jobs.compaction.manual_job`."""
 
     async def compact(self, request: CompactRequest) -> CompactReply:
         leader = self.leader

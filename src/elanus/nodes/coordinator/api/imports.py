@@ -21,7 +21,7 @@ from elanus.rows.routing import numbered_partitions
 
 
 class BulkImport(Service):
-    """Starts and lists import jobs; `jobs/imports.py` runs them."""
+    """Starts and lists import jobs; `jobs/imports/manager.py` runs them."""
 
     async def begin_import(self, request: ImportRequest) -> int:
         """Start an import job and return its id."""

@@ -30,7 +30,7 @@ from elanus.nodes.coordinator.jobs.background_tasks import (
     BackgroundTasks,
     TaskKind,
 )
-from elanus.nodes.coordinator.jobs.merges import Merges
+from elanus.nodes.coordinator.jobs.compaction.merges import Merges
 from elanus.nodes.coordinator.jobs.term_verification import start_verification
 from elanus.nodes.protocols.contracts import Data, StageOutputsTask
 from elanus.nodes.task_cost import output_row_bytes

@@ -30,11 +30,11 @@ from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.balance.owner_calls import OwnerCalls
 from elanus.nodes.coordinator.balance.shards import Shards
 from elanus.nodes.coordinator.context import CoordinatorContext
-from elanus.nodes.coordinator.jobs.compaction_policy import (
+from elanus.nodes.coordinator.jobs.compaction.policy import (
     INDEX_ROWS_MIN,
 )
+from elanus.nodes.coordinator.jobs.compaction.settled_shards import SettledShards
 from elanus.nodes.coordinator.jobs.reader_leases import ReaderLeases
-from elanus.nodes.coordinator.jobs.settled_shards import SettledShards
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 

@@ -26,7 +26,7 @@ from elanus.model.jobs import JobDescription, JobKind, JobOwner
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.segment import Manifest
-from elanus.nodes.coordinator.jobs.compaction_policy import LiveDefinitions, has_dropped
+from elanus.nodes.coordinator.jobs.compaction.policy import LiveDefinitions, has_dropped
 from elanus.nodes.coordinator.jobs.runner import RequestedJob
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.contracts import Streaming

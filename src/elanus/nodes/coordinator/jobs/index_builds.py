@@ -20,10 +20,10 @@ from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile, Manifest, SegmentEntry
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundTask, BackgroundTasks, TaskKind
-from elanus.nodes.coordinator.jobs.compaction_policy import add_index, needs_index, plan_builds, should_delay_build
+from elanus.nodes.coordinator.jobs.compaction.long_merges import LongMerge
+from elanus.nodes.coordinator.jobs.compaction.policy import add_index, needs_index, plan_builds, should_delay_build
 from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
 from elanus.nodes.coordinator.jobs.index_backlog import IndexBacklog
-from elanus.nodes.coordinator.jobs.long_merges import LongMerge
 from elanus.nodes.task_cost import build_cores, build_s
 
 BUILD_FAILURES_MAX: Final = 1024

@@ -35,7 +35,7 @@ from elanus.model.segment import FileRef, IndexFile, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.cluster.protocol_version import COLUMN_GRAPHS, SIGN_CODES
 from elanus.nodes.coordinator.context import CoordinatorContext
-from elanus.nodes.coordinator.jobs.long_merges import LongMerge, MergeStoppedError
+from elanus.nodes.coordinator.jobs.compaction.long_merges import LongMerge, MergeStoppedError
 from elanus.nodes.protocols.contracts import BuildTask, Data
 from elanus.nodes.task_cost import PARALLEL_BUILD_CORES, is_short
 from elanus.objects import paths

@@ -14,7 +14,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -67,7 +67,7 @@ class RecallSampling(NamedTuple):
     time_share: float = 1.0
 
 
-Searcher: TypeAlias = Callable[[AdmittedEntry, Sequence[ShardRead], bool], Awaitable[list[Hits]]]
+type Searcher = Callable[[AdmittedEntry, Sequence[ShardRead], bool], Awaitable[list[Hits]]]
 """Like `Reader.search_shards`, but offers no search for sampling. The last argument pins all to one timestamp."""
 
 

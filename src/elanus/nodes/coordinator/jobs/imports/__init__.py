@@ -1,0 +1,1 @@
+"""Bulk imports: their jobs, the listing of their files, and their commits."""

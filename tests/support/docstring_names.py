@@ -21,13 +21,20 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parents[2]
 NAME = re.compile(r"`([A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*)(?:\([^`]*\))?`")
 PATH = re.compile(r"`([\w/]+\.py)`")
+CAMEL_CASE = re.compile(r"[a-z]+[A-Z]\w*")
+"""A member of a JSON body."""
 NAME_FIELDS = {"id", "attr", "name", "arg", "asname", "module"}
 FILE_SUFFIXES = {"py", "txt", "json", "toml", "md", "so", "db", "yaml", "conf"}
 # Names of other systems, and placeholders, that look like ours.
 FOREIGN = {
     *("np", "grpc", "google", "MilvusClient", "Process.send_signal", "read_all"),
     *("_english_", "_total", "_default_0", "_default_1"),
-    *("package", "other.module", "Class.method", "Role.method", "database.name", "group.name"),
+    *("package", "Role.method", "database.name", "group.name"),
+    *("emb_0", "emb_1", "field_2", "find_", "ilar", "sprs", "bool8", "oneof", "serializable", "x509_subject"),
+    *("AnalyzerToken", "ElementIndices", "MilvusServiceStub", "MILVUS_URI", "read_pandas", "to_pandas"),
+    *("ArrowArray", "Py_buffer", "NPY_DISABLE_CPU_FEATURES", "memchr", "memcpy", "memset", "mv"),
+    *("MEMORYSTATUSEX", "OVERLAPPED", "PROCESS_MEMORY_COUNTERS", "SECURITY_ATTRIBUTES"),
+    *("MemoryHigh", "RssAnon", "rusage_info_v0", "sched_attr"),
 }
 
 
@@ -89,8 +96,8 @@ def unresolved(sources: tuple[Module, ...]) -> list[str]:
     """Return the backquoted names that lead nowhere.
 
     A member must belong to the module or class before it. A bare function or variable must occur in the module, in its
-    package or in a module that it imports; a class or a constant may be anywhere. A bare name that Elanus does not have
-    belongs to another system.
+    package or in a module that it imports; a class or a constant may be anywhere. A name of another system has to be in
+    `FOREIGN`.
     """
     names = Names()
     for module in sources:
@@ -106,7 +113,7 @@ def unresolved(sources: tuple[Module, ...]) -> list[str]:
 
     def resolves(module: Module, name: str) -> bool:
         first, *rest = name.split(".")
-        if name in external or (rest and (rest[-1] in FILE_SUFFIXES or first in FOREIGN)):
+        if name in external or CAMEL_CASE.fullmatch(name) or (rest and (rest[-1] in FILE_SUFFIXES or first in FOREIGN)):
             return True
         if not rest:
             if (
@@ -114,8 +121,6 @@ def unresolved(sources: tuple[Module, ...]) -> list[str]:
                 or name in owners
                 or (name.lstrip("_")[:1].isupper() and name in anywhere)
             ):
-                return True
-            if name not in anywhere and not re.match("_[a-z]", name):
                 return True
             package = module.path.rpartition("/")[0].replace("/", ".")
             nearby = [

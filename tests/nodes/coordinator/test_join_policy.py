@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Any
 
@@ -15,13 +16,42 @@ from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.coordinator.jobs.compaction.join_policy import Hold, JoinFacts, find_obstacle, plan_join
+from elanus.nodes.coordinator.jobs.compaction.join_policy import (
+    BEST_CASE,
+    Hold,
+    JoinFacts,
+    LeaderFacts,
+    RunningFacts,
+    find_obstacle,
+    plan_join,
+)
 
 KEY = FieldSchema(100, "id", DataType.INT64, is_primary=True)
 VECTOR = FieldSchema(101, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "768"})
 OTHER = replace(VECTOR, field_id=102, name="other")
 SPARSE = FieldSchema(102, "other", DataType.SPARSE_FLOAT_VECTOR)
-FACTS = JoinFacts(segment_bytes_max=GIB)
+RUNNING = RunningFacts(
+    is_enabled=True,
+    compacts=True,
+    is_backfilling=False,
+    is_erasing=False,
+    is_compacting=False,
+    is_exiting=False,
+    due_ids=set(),
+)
+LEADER = LeaderFacts(
+    segment_bytes_max=GIB,
+    has_just_started=False,
+    is_paused=False,
+    is_lane_free=True,
+    failed_ids=set(),
+    busy_ids=set(),
+    pinned_ids=set(),
+    unfit_ids=set(),
+    replica_node_count=1,
+    other_large_count=0,
+    memory_bytes=math.inf,
+)
 FIRST = (1, 2, 3, 4)
 
 
@@ -59,9 +89,19 @@ def full(*numbers: int, **changes: Any) -> list[SegmentEntry]:
     return [segment(number, **changes) for number in numbers]
 
 
+def make_facts(**changes: Any) -> JoinFacts:
+    """Return facts that hold no join back, but for `changes`."""
+    parts = [
+        replace(part, **{name: changes.pop(name) for name in part.__struct_fields__ if name in changes})
+        for part in (RUNNING, LEADER, BEST_CASE)
+    ]
+    assert not changes
+    return JoinFacts(*parts)
+
+
 def plan(segments: Sequence[SegmentEntry] = (), record: Collection | None = None, **facts: Any) -> object:
     manifest = Manifest("v", 1, 1, "", 1, segments=tuple(segments or full(1, 2, 3, 4, 5)))
-    planned = plan_join(record or collection(), manifest, replace(FACTS, **facts))
+    planned = plan_join(record or collection(), manifest, make_facts(**facts))
     return tuple(entry.segment_id for entry in planned) if isinstance(planned, tuple) else planned
 
 
@@ -97,7 +137,6 @@ def test_short_rows_are_limited_by_their_number(row_count: int, expected: object
 
 OBSTACLES = [
     ({"is_enabled": False}, Hold.DISABLED),
-    ({"protocol_version": 8}, Hold.PROTOCOL),
     ({"compacts": False}, Hold.NO_COMPACTION),
     ({"is_backfilling": True}, Hold.BACKFILL),
     ({"is_erasing": True}, Hold.ERASURE),
@@ -121,7 +160,7 @@ START_CONDITIONS = [
     ({"memory_bytes": 14_400 * MIB}, FIRST),
     ({"search_age_s": 3600}, FIRST),
     ({"search_age_s": 3601}, Hold.NOT_SEARCHED),
-    ({"has_node_warning": True}, Hold.NODE_WARNING),
+    ({"has_warning": True}, Hold.NODE_WARNING),
     ({"disk_bytes": 7199 * MIB}, Hold.DISK),
     ({"disk_bytes": 7200 * MIB}, FIRST),
     ({"loadable_bytes": 3599 * MIB}, Hold.NODE_LIMIT),
@@ -132,7 +171,7 @@ START_CONDITIONS = [
 def test_each_fact_holds_a_join_back_and_only_an_obstacle_ends_one(facts: dict[str, Any], expected: object) -> None:
     assert plan(**facts) == expected
     ends = (facts, expected) in OBSTACLES
-    assert find_obstacle(collection(), tuple(full(*FIRST)), replace(FACTS, **facts)) == (expected if ends else None)
+    assert find_obstacle(collection(), tuple(full(*FIRST)), make_facts(**facts).running) == (expected if ends else None)
 
 
 def test_a_segment_that_cannot_be_joined_does_not_hold_later_ones_back() -> None:

@@ -11,10 +11,11 @@ being searched, whose graphs keep their recall when they grow, and where it take
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence, Set
 from enum import StrEnum
 from itertools import groupby
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -29,7 +30,6 @@ from elanus.model.schema import FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.ttl import has_ttl
 from elanus.model.types import DataType
-from elanus.nodes.cluster.protocol_version import JOINS_SEGMENTS
 from elanus.nodes.coordinator.jobs.compaction.manual_policy import NODE_SHARE, peak_task_bytes
 from elanus.segment.memory_estimate import footprint
 
@@ -37,7 +37,7 @@ INPUT_COUNT: Final = 4
 ROWS_MAX: Final = 10_000_000
 """A walk clears one bit for each row of its graph, which would outweigh the walk in a larger one."""
 VALUES_MAX: Final = 2**31 - 1
-"""Of one vector field. Release 0.8.0 cannot write more, and so could not erase from the segment."""
+"""Of one vector field. A segment may have more, but no graph has been tested on one."""
 SEARCH_AGE_S_MAX: Final = 3600.0
 DISK_RATIO: Final = 2
 """The free space that a join needs, over the size of its files. It leaves as much as it takes to writes."""
@@ -51,7 +51,6 @@ class Hold(StrEnum):
     """A condition that holds a join back, as the log names it."""
 
     DISABLED = "compaction.joins is false, or is unset while segment.segment_bytes_max is not the default"
-    PROTOCOL = "the cluster's protocol version has not risen yet"
     NO_COMPACTION = "automatic compaction is off"
     TTL = "the collection has a TTL"
     CLUSTERED = "the collection has a clustering key"
@@ -76,49 +75,74 @@ class Hold(StrEnum):
     NODE_LIMIT = "a query node could not load the joined segment within segment.loaded_bytes_max"
 
 
-class JoinFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """What a join depends on, besides the collection's record and the shard's manifest. No default holds one back."""
+class RunningFacts(msgspec.Struct, frozen=True, kw_only=True):
+    """The facts that hold a join back, and also end a running one."""
+
+    is_enabled: bool
+    compacts: bool
+    is_backfilling: bool
+    is_erasing: bool
+    """Whether a requested erasure is running. Its deletes are not resolved in the inputs of a merge."""
+    is_compacting: bool
+    """Whether a client's compaction of this collection waits, or a long one of any collection."""
+    is_exiting: bool
+    due_ids: Set[int]
+    """The segments that erasure has to rewrite."""
+
+
+class LeaderFacts(msgspec.Struct, frozen=True, kw_only=True):
+    """The further facts that the leader knows by itself."""
 
     segment_bytes_max: int
-    is_enabled: bool = True
-    protocol_version: int = JOINS_SEGMENTS
-    compacts: bool = True
-    is_backfilling: bool = False
-    is_erasing: bool = False
-    """Whether a requested erasure is running. Its deletes are not resolved in the inputs of a merge."""
-    is_compacting: bool = False
-    """Whether a client's compaction of this collection waits, or a long one of any collection."""
-    is_exiting: bool = False
-    has_just_started: bool = False
-    is_paused: bool = False
-    is_lane_free: bool = True
-    due_ids: Set[int] = frozenset()
-    """The segments that erasure has to rewrite."""
-    failed_ids: Set[int] = frozenset()
-    busy_ids: Set[int] = frozenset()
+    has_just_started: bool
+    is_paused: bool
+    is_lane_free: bool
+    failed_ids: Set[int]
+    busy_ids: Set[int]
     """The segments that lack an index, or that a task uses."""
-    pinned_ids: Set[int] = frozenset()
-    unfit_ids: Set[int] = frozenset()
+    pinned_ids: Set[int]
+    unfit_ids: Set[int]
     """The segments with a graph that has no calibrated slack, or walks the vectors."""
-    replica_node_count: int = 1
+    replica_node_count: int
     """The query nodes of the collection's largest replica."""
-    other_large_count: int = 0
+    other_large_count: int
     """The segments of over half the size limit that the collection's other shards have, or keep after their joins."""
-    memory_bytes: float = float("inf")
+    memory_bytes: float
     """What loaded graphs leave of the smallest data node's memory."""
-    search_age_s: float = 0.0
-    has_node_warning: bool = False
-    disk_bytes: float = float("inf")
+
+
+class NodeFacts(msgspec.Struct, frozen=True, kw_only=True):
+    """The facts that the nodes have to be asked for."""
+
+    search_age_s: float
+    has_warning: bool
+    disk_bytes: float
     """The least free space of the object store's disk and the serving nodes' caches."""
-    loadable_bytes: float = float("inf")
+    loadable_bytes: float
     """What the fullest serving node may still load."""
+
+
+class JoinFacts(NamedTuple):
+    """What a join depends on, besides the collection's record and the shard's manifest.
+
+    No fact has a default, so the type check finds one that is not measured.
+    """
+
+    running: RunningFacts
+    leader: LeaderFacts
+    nodes: NodeFacts
+
+
+BEST_CASE: Final = NodeFacts(search_age_s=0.0, has_warning=False, disk_bytes=math.inf, loadable_bytes=math.inf)
+"""Holds no join back. If the plan finds no join even with these facts, the nodes need not be asked."""
 
 
 def plan_join(collection: Collection, manifest: Manifest, facts: JoinFacts) -> JoinInputs | Hold | None:
     """Return the inputs of the shard's next join, or what holds its first one back, or None if it has none."""
     first_hold = None
-    for inputs in list_neighbours(manifest, facts.segment_bytes_max):
-        hold = find_obstacle(collection, inputs, facts) or _find_start_hold(collection, manifest, inputs, facts)
+    for inputs in list_neighbours(manifest, facts.leader.segment_bytes_max):
+        obstacle = find_obstacle(collection, inputs, facts.running)
+        hold = obstacle or _find_start_hold(collection, manifest, inputs, facts)
         if hold is None:
             return inputs
         first_hold = first_hold or hold
@@ -144,11 +168,10 @@ def list_large(manifest: Manifest, segment_bytes_max: int) -> list[SegmentEntry]
     return [entry for entry in manifest.segments if 2 * entry.size_bytes > segment_bytes_max]
 
 
-def find_obstacle(collection: Collection, inputs: JoinInputs, facts: JoinFacts) -> Hold | None:
+def find_obstacle(collection: Collection, inputs: JoinInputs, facts: RunningFacts) -> Hold | None:
     """Return a condition that holds a join back, and also ends a running one."""
     return _first(
         (Hold.DISABLED, not facts.is_enabled),
-        (Hold.PROTOCOL, facts.protocol_version < JOINS_SEGMENTS),
         (Hold.NO_COMPACTION, not facts.compacts),
         (Hold.TTL, has_ttl(collection.properties)),
         (Hold.CLUSTERED, any(field.is_clustering_key for field in collection.schema.fields)),
@@ -163,25 +186,26 @@ def _find_start_hold(collection: Collection, manifest: Manifest, inputs: JoinInp
     dense = list_dense_indexes(collection)
     if not dense or not all(_is_graph(definition, field) for definition, field in dense):
         return Hold.INDEX_TYPE
+    leader, nodes = facts.leader, facts.nodes
     lacks_vectors = any(field.field_id not in entry.vectors for _, field in dense for entry in inputs)
-    kept_count = facts.other_large_count + len(list_large(manifest, facts.segment_bytes_max)) - INPUT_COUNT + 1
-    node_count = facts.replica_node_count
+    kept_count = leader.other_large_count + len(list_large(manifest, leader.segment_bytes_max)) - INPUT_COUNT + 1
+    node_count = leader.replica_node_count
     file_bytes = sum(file.size_bytes for entry in inputs for file in (*entry.data_files, *entry.derived_files))
     return _first(
-        (Hold.JUST_STARTED, facts.has_just_started),
-        (Hold.PAUSED, facts.is_paused),
-        (Hold.LANE, not facts.is_lane_free),
+        (Hold.JUST_STARTED, leader.has_just_started),
+        (Hold.PAUSED, leader.is_paused),
+        (Hold.LANE, not leader.is_lane_free),
         (Hold.TOO_LARGE, _is_too_large(collection, inputs)),
-        (Hold.BUILD_FAILED, _has_any(inputs, facts.failed_ids)),
-        (Hold.BUSY, lacks_vectors or manifest.is_being_replaced or _has_any(inputs, facts.busy_ids)),
-        (Hold.PINNED, _has_any(inputs, facts.pinned_ids)),
-        (Hold.WALKS_VECTORS, _has_any(inputs, facts.unfit_ids)),
+        (Hold.BUILD_FAILED, _has_any(inputs, leader.failed_ids)),
+        (Hold.BUSY, lacks_vectors or manifest.is_being_replaced or _has_any(inputs, leader.busy_ids)),
+        (Hold.PINNED, _has_any(inputs, leader.pinned_ids)),
+        (Hold.WALKS_VECTORS, _has_any(inputs, leader.unfit_ids)),
         (Hold.FEW_SEGMENTS, node_count > 1 and kept_count < SEGMENTS_PER_NODE_MIN * node_count),
-        (Hold.MEMORY, peak_task_bytes(collection, inputs) > NODE_SHARE * facts.memory_bytes),
-        (Hold.NOT_SEARCHED, facts.search_age_s > SEARCH_AGE_S_MAX),
-        (Hold.NODE_WARNING, facts.has_node_warning),
-        (Hold.DISK, DISK_RATIO * file_bytes > facts.disk_bytes),
-        (Hold.NODE_LIMIT, sum(map(footprint, inputs)) > facts.loadable_bytes),
+        (Hold.MEMORY, peak_task_bytes(collection, inputs) > NODE_SHARE * leader.memory_bytes),
+        (Hold.NOT_SEARCHED, nodes.search_age_s > SEARCH_AGE_S_MAX),
+        (Hold.NODE_WARNING, nodes.has_warning),
+        (Hold.DISK, DISK_RATIO * file_bytes > nodes.disk_bytes),
+        (Hold.NODE_LIMIT, sum(map(footprint, inputs)) > nodes.loadable_bytes),
     )
 
 

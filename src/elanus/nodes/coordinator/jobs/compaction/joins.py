@@ -13,8 +13,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from msgspec.structs import replace
-
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import KIB
 from elanus.base.lru import LruCache
@@ -30,10 +28,14 @@ from elanus.model.jobs import JobDescription, JobKind, JobOwner
 from elanus.model.segment import FileRef, Manifest
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.jobs.compaction.join_policy import (
+    BEST_CASE,
     INPUT_COUNT,
     Hold,
     JoinFacts,
     JoinInputs,
+    LeaderFacts,
+    NodeFacts,
+    RunningFacts,
     find_obstacle,
     list_dense_indexes,
     list_large,
@@ -118,23 +120,23 @@ class Joins:
 
     async def _check_shard(self, collection_id: int, vchannel: str) -> None:
         """Start the shard's next join, or log what holds it back. Nodes are asked only if nothing else does."""
-        reported = JoinFacts(segment_bytes_max=self._tasks.limits.segment_bytes_max)
-        if self._plan(collection_id, vchannel, reported) is None:
+        if self._plan(collection_id, vchannel, BEST_CASE) is None:
             return
-        reported = await self._runtime.tasks.timeout(ASK_S_MAX, self._ask_nodes(collection_id, vchannel, reported))
-        if self._plan(collection_id, vchannel, reported) is None:
+        reported = await self._runtime.tasks.timeout(ASK_S_MAX, self._ask_nodes(collection_id, vchannel))
+        if reported is None or self._plan(collection_id, vchannel, reported) is None:
             return
         job_id = await self._leader.ids.allocate_handle()
         # No await follows, so no other task can take the inputs between the plan and the start.
         if (planned := self._plan(collection_id, vchannel, reported)) is not None:
             self._start(job_id, vchannel, *planned)
 
-    def _plan(self, collection_id: int, vchannel: str, reported: JoinFacts) -> tuple[Collection, JoinInputs] | None:
+    def _plan(self, collection_id: int, vchannel: str, reported: NodeFacts) -> tuple[Collection, JoinInputs] | None:
         collection, state = self._tasks.collection(collection_id), self._leader.shards.get(vchannel)
         if collection is None or state is None or self._leader.quarantine.reason(collection_id):
             return None
-        facts = self._add_obstacles(collection, state.manifest, reported)
-        plan = plan_join(collection, state.manifest, self._add_start_conditions(collection, state.manifest, facts))
+        running = self._gather_running_facts(collection, state.manifest)
+        known = self._gather_leader_facts(collection, state.manifest)
+        plan = plan_join(collection, state.manifest, JoinFacts(running, known, reported))
         if not isinstance(plan, Hold):
             return None if plan is None else (collection, plan)
         logged = self._history(collection_id).logged
@@ -164,8 +166,7 @@ class Joins:
             return "the collection is no longer served"
         if collection.built_indexes != planned.built_indexes:
             return "the collection's indexes have changed"
-        facts = JoinFacts(segment_bytes_max=self._tasks.limits.segment_bytes_max)
-        return find_obstacle(collection, inputs, self._add_obstacles(collection, state.manifest, facts)) or ""
+        return find_obstacle(collection, inputs, self._gather_running_facts(collection, state.manifest)) or ""
 
     def _record_end(self, collection_id: int, vchannel: str, inputs: JoinInputs, merge: LongMerge) -> None:
         if not merge.has_ended:
@@ -184,15 +185,12 @@ class Joins:
         self._leader.quarantine.suspect(collection_id, error)
 
     # --- facts ------------------------------------------------------------------------------------------------------
-    def _add_obstacles(self, collection: Collection, manifest: Manifest, facts: JoinFacts) -> JoinFacts:
-        """Add the facts that also end a running join."""
+    def _gather_running_facts(self, collection: Collection, manifest: Manifest) -> RunningFacts:
         leader, tasks, collection_id = self._leader, self._tasks, collection.collection_id
         output_ids = [field.field_id for field in collection.schema.fields if field.is_function_output]
         lacks_outputs = any(entry.lacks_output(one) for entry in manifest.segments for one in output_ids)
-        return replace(
-            facts,
+        return RunningFacts(
             is_enabled=tasks.limits.joins,
-            protocol_version=leader.context.protocol.active,
             compacts=tasks.compacts(collection),
             is_backfilling=lacks_outputs or leader.background.backfills.task_count(collection_id) > 0,
             is_erasing=leader.jobs.find(collection_id) is not None,  # An erasure has its collection's id.
@@ -210,25 +208,28 @@ class Joins:
             if has_old_deletes or erasure.due_in_s(entry) <= 0:
                 yield entry.segment_id
 
-    def _add_start_conditions(self, collection: Collection, manifest: Manifest, facts: JoinFacts) -> JoinFacts:
-        """Add the other facts that the leader knows by itself."""
+    def _gather_leader_facts(self, collection: Collection, manifest: Manifest) -> LeaderFacts:
         leader, tasks, collection_id = self._leader, self._tasks, collection.collection_id
         history, now_s = self._history(collection_id), self._runtime.clock.monotonic_s()
-        large = list_large(manifest, facts.segment_bytes_max)
-        busy_ids = {segment_id for task in tasks.of(collection_id) for segment_id in task.segment_ids}
-        for definition in collection.built_indexes:
-            busy_ids.update(e.segment_id for e in large if leader.background.needs_index(collection, e, definition))
+        segment_bytes_max = tasks.limits.segment_bytes_max
+        large = list_large(manifest, segment_bytes_max)
+        used_ids = {segment_id for task in tasks.of(collection_id) for segment_id in task.segment_ids}
+        unindexed_ids = {
+            entry.segment_id
+            for entry in large
+            if any(leader.background.needs_index(collection, entry, index) for index in collection.built_indexes)
+        }
         pinned_keys = leader.collector.pinned_files(collection)
-        lacks_memory = tasks.merge_limit_bytes(collection_id) < facts.segment_bytes_max
+        lacks_memory = tasks.merge_limit_bytes(collection_id) < segment_bytes_max
         data_ids = leader.peers.non_draining(leader.peers.data)
         siblings = [leader.shards.get(vchannel) for vchannel in collection.vchannels if vchannel != manifest.vchannel]
-        return replace(
-            facts,
+        return LeaderFacts(
+            segment_bytes_max=segment_bytes_max,
             has_just_started=now_s < self._starts_s,
             is_paused=now_s < history.paused_until_s or lacks_memory,
             is_lane_free=self._merges.long_count < len(data_ids),
             failed_ids=history.failed_ids,
-            busy_ids=busy_ids,
+            busy_ids=used_ids | unindexed_ids,
             pinned_ids={entry.segment_id for entry in large if entry.scalars.key in pinned_keys},
             unfit_ids={
                 entry.segment_id
@@ -236,7 +237,7 @@ class Joins:
                 if any(self._fit_graphs.peek(index.file.key) is False for index in entry.indexes)
             },
             replica_node_count=max(map(len, self._list_replicas(collection)), default=1),
-            other_large_count=sum(len(list_large(one.manifest, facts.segment_bytes_max)) for one in siblings if one),
+            other_large_count=sum(len(list_large(one.manifest, segment_bytes_max)) for one in siblings if one),
             memory_bytes=min(map(self._measure_memory, data_ids), default=math.inf),
         )
 
@@ -252,12 +253,12 @@ class Joins:
         graph_bytes = sum(walk_footprint(entry) for state in loaded for entry in state.served_segments)
         return (peers.resources(node_id).memory_bytes or math.inf) - graph_bytes
 
-    async def _ask_nodes(self, collection_id: int, vchannel: str, facts: JoinFacts) -> JoinFacts:
-        """Add the facts that only the nodes and the files know."""
+    async def _ask_nodes(self, collection_id: int, vchannel: str) -> NodeFacts | None:
+        """Return what the nodes report, or None if the shard is gone. Also read how its graphs are walked."""
         peers = self._leader.peers
         collection, manifest = await self._tasks.newest(collection_id, vchannel) or (None, None)
         if collection is None or manifest is None:
-            return replace(facts, search_age_s=math.inf)
+            return None
         serving_ids = sorted({node_id for nodes in self._list_replicas(collection) for node_id in nodes})
         statuses = {one: await node.status() for one in serving_ids if (node := peers.query.get(one)) is not None}
         reports = [await monitor.process_report() for one in serving_ids if (monitor := peers.monitors.get(one))]
@@ -265,10 +266,9 @@ class Joins:
         caches = [one.cache_bytes_max - one.warm_bytes for one in statuses.values() if one.cache_bytes_max]
         limits = [one.memory_bytes_max - one.resident_bytes for one in statuses.values() if one.memory_bytes_max]
         await self._read_graphs(collection, manifest)
-        return replace(
-            facts,
+        return NodeFacts(
             search_age_s=await self._ask_search_age_s(collection),
-            has_node_warning=exceeds_memory or any(warn_of_caches(statuses)),
+            has_warning=exceeds_memory or any(warn_of_caches(statuses)),
             disk_bytes=min([await self._measure_disk(), *caches]),
             loadable_bytes=min(limits, default=math.inf),
         )

@@ -17,7 +17,6 @@ from itertools import groupby
 from pathlib import Path
 
 import msgspec
-from list_api import PUBLIC_MODULES, SOURCE
 
 import elanus
 from elanus.access import privileges
@@ -171,13 +170,6 @@ def client() -> str:
     return "\n\n".join(parts)
 
 
-def modules() -> str:
-    """List the public modules."""
-    return table(
-        ("Module", "Contents"), ((f"`{name}`", summary(import_module(name))) for name in sorted(PUBLIC_MODULES))
-    )
-
-
 def body_keys(body: type) -> str:
     """List the keys of a request body, except `dbName`, which all of them take."""
     return names(field.encode_name for field in msgspec.structs.fields(body) if field.encode_name != "dbName")
@@ -252,7 +244,7 @@ def index_types() -> str:
 
 def declared_metrics() -> Iterator[tuple[str, str, str, str]]:
     """Yield each metric's name, type, labels and help text. The source is parsed, as some exist only in a server."""
-    for file in SOURCE.rglob("*.py"):
+    for file in Path(elanus.__file__).parent.rglob("*.py"):
         text = file.read_text(encoding="utf-8")
         if '"elanus_' not in text and '"milvus_' not in text:
             continue
@@ -403,7 +395,6 @@ PARTS: dict[str, Callable[[], str]] = {
         commands,
         functions,
         client,
-        modules,
         routes,
         index_types,
         metrics,

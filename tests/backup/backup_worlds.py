@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from elanus.app.admin.backup import back_up
-from elanus.app.admin.backup_location import Backup, backup_in
+from elanus.app.admin.backup_coverage import Retention
+from elanus.app.admin.backup_location import Backup, BackupLocation, backup_in, find_damaged
 from elanus.app.admin.restore import Name, RestoreSelection, restore
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Runtime
@@ -87,3 +88,21 @@ async def finished(world: ClientEnvironment, job_id: int, name: str) -> Client:
             assert (reply.state, reply.reason) == (SnapshotRestoreState.COMPLETED, "")
             return Client(world, name)
         await world.sleep(0.01)
+
+
+async def backups_in(source: ObjectStore) -> list[Backup]:
+    """Return all complete backups, oldest first."""
+    return [await backup_in(source, summary.name) for summary in await BackupLocation(source).summaries()]
+
+
+async def verify(runtime: Runtime, source: ObjectStore, backup: Backup) -> list[str]:
+    """Read every file of a backup, and return the keys of those that are missing or damaged."""
+    return [file.key for file in await find_damaged(runtime, source, backup.moment.files.values())]
+
+
+async def keep_newest(target: ObjectStore, count: int) -> int:
+    """Delete all but the newest `count` backups of the store that was backed up last. Return the number deleted."""
+    location = BackupLocation(target)
+    backups = await location.summaries()
+    cluster_id = next((backup.cluster_id for backup in reversed(backups) if backup.cluster_id), "")
+    return await location.prune(cluster_id, Retention(count), "keep")

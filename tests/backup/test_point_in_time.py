@@ -10,7 +10,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from elanus.legacy.backups import backups_in, keep_newest, verify
 
 from elanus.app.admin.backup_location import Backup
 from elanus.meta.backup_manifest import BACKUP_ENDING
@@ -23,7 +22,7 @@ from elanus.objects.store import Content
 from elanus.testing.client import ID, NAME, VALUE, VECTOR, Client, row, rows
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World, play
-from tests.backup.backup_worlds import check_no_leftovers, restore_into_world, take
+from tests.backup.backup_worlds import backups_in, check_no_leftovers, keep_newest, restore_into_world, take, verify
 
 FIELDS = (ID, VECTOR, VALUE, msgspec.structs.replace(NAME, data_type=DataType.TEXT, type_params={}))
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from elanus.legacy.backups import backups_in, verify
 
 from elanus.app.admin.backup_location import PRUNING_ENDING, BackupLocation
 from elanus.base.errors import StorageError
@@ -15,7 +14,7 @@ from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.store import Content
 from elanus.testing.client import Client, rows
 from elanus.testing.harness.standalone import Options, World, play
-from tests.backup.backup_worlds import take
+from tests.backup.backup_worlds import backups_in, take, verify
 
 
 class SlowlyPruned(MemoryObjectStore):

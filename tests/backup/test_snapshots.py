@@ -6,7 +6,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from elanus.legacy.backups import verify
 
 from elanus.app.admin.backup_location import backup_in
 from elanus.app.admin.catalog_replay import CatalogDraft
@@ -33,7 +32,7 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.objects.posix import PosixObjectStore
 from elanus.testing.client import Client, rows
 from elanus.testing.harness.standalone import Options, World, play
-from tests.backup.backup_worlds import check_no_leftovers, restore_into_world
+from tests.backup.backup_worlds import check_no_leftovers, restore_into_world, verify
 
 SHORT_S = 5.0
 """Replaces retention periods that are normally hours long."""

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pymilvus
 import pytest
-from tools import list_api
 
 from tests.objects.slow_s3 import BUCKET, slow_s3
+from tests.support.manual import ROOT, list_options
 from tests.support.servers import LocalServer, elanus
 
 pytestmark = [pytest.mark.slow, pytest.mark.extended]
@@ -102,7 +102,7 @@ def test_every_command_works_on_the_secured_server(
         run(f"backup s3://{BUCKET}/backups --from", operator)
     assert {key_id for method, key_id in key_ids if method == "PUT"} == {"own-key"}
 
-    assert tried == {line.split()[2] for line in list_api.commands() if "--token" in line.split()}
+    assert tried == {command for command, option in list_options(ROOT / "docs") if option == "--token"}
     assert server.stop() == 0
     events = map(json.loads, Path("audit.jsonl").read_text().splitlines())
     backup = next(event for event in events if event["call"] == "take_moment")

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from elanus.app.commands import documents, table_args
+from elanus.app.commands import table_args
 from elanus.app.commands.import_kind import ImportJob, choose_kind
-from elanus.exchange.documents import listing
 from elanus.exchange.documents.listing import Skip, list_documents
+from elanus.exchange.readers.file_readers import is_table_directory
 from elanus.exchange.schema.analyzer_choice import is_english
 
 
@@ -36,7 +36,7 @@ def test_listing_leaves_out_hidden_files_and_the_store() -> None:
     store = Path("docs/my.db").resolve()
     listed = list_documents("docs", store)
     assert (listed.paths, listed.other_extensions) == (["a.MD", "sub/_index.md"], {".png": 1})
-    assert listing.holds_documents("docs", store) and not listing.holds_documents("docs", None)
+    assert not is_table_directory("docs", store) and is_table_directory("docs", None)
     assert list_documents("docs/sub/_index.md", None).paths == ["_index.md"]
 
 
@@ -88,15 +88,9 @@ def test_what_a_path_holds(names: str, words: str, is_documents: bool, note: str
     args = parse(*words.split())
     with ImportJob(args) as job:
         choice = choose_kind(job)
-    assert choice.is_documents == documents.wants_documents(args) == is_documents
+    assert choice.is_documents == is_documents
     assert note in choice.note and bool(note) == bool(choice.note)
     assert not Path("docs/my.db").exists()
-
-
-def test_released_note_names_the_option(capsys: pytest.CaptureFixture[str]) -> None:
-    create("a.md a.csv")
-    documents.note_documents_left_out(parse("docs"))
-    assert "pass --documents" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -5,13 +5,12 @@ from __future__ import annotations
 import csv
 import itertools
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pyarrow.parquet as pq
 import pytest
-from elanus.legacy.supplied_fields import enabled_property
 from pymilvus import MilvusClient, MilvusException
 from tools.tiny_models import write_lookup
 
@@ -123,6 +122,13 @@ def test_import_says_how_many_rows_it_replaces(commands: Commands, client: Milvu
     assert "vector" in commands.refuse(path)
 
 
+@contextmanager
+def allowing_keys(client: MilvusClient) -> Iterator[None]:
+    client.alter_collection_properties("target", {"allow_insert_auto_id": "true"})
+    yield
+    client.drop_collection_properties("target", ["allow_insert_auto_id"])
+
+
 def test_server_without_the_option_gets_only_inserts(
     commands: Commands, client: MilvusClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,7 +136,7 @@ def test_server_without_the_option_gets_only_inserts(
     before, path = texts_of(client), commands.export("source")
     monkeypatch.setattr(MilvusServer, "is_elanus", lambda _: False)
     assert "allow_insert_auto_id" in commands.refuse(path, "--keep-keys")
-    with enabled_property(client, "target", "allow_insert_auto_id"):
+    with allowing_keys(client):
         assert "no row can be replaced" in commands.load(path)
     assert texts_of(client) == before | texts_of(client, "source")
     assert "the keys cannot be kept" in commands.load(path)
@@ -151,7 +157,7 @@ def test_keeping_keys_needs_the_privilege_or_the_property(tmp_path: Path, capsys
             commands = Commands(server.uri, tmp_path, capsys, "--token", "ada:secret-word")
             before, path = texts_of(root), commands.export("target")
             assert "may not alter" in commands.refuse(path, "--keep-keys")
-            with enabled_property(root, "target", "allow_insert_auto_id"):
+            with allowing_keys(root):
                 commands.load(path)
             root.grant_privilege_v2("writer", "CreateCollection", "*")
             commands.load(path)

@@ -17,11 +17,7 @@ from pymilvus import DataType, FieldSchema, Function, FunctionType, MilvusClient
 import elanus
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.copying import CollectionCopy
-from elanus.exchange.readers.file_readers import TextFileOptions, open_source
-from elanus.exchange.schema.adaptation import adapt_proposal
-from elanus.exchange.schema.inference import TextColumns, propose
-from elanus.exchange.schema.survey import survey
-from elanus.exchange.tables import row_checks, supplied_fields
+from elanus.exchange.tables import supplied_fields
 from tests.exchange.test_commands import run
 from tests.support.model_servers import DIMENSION, TEI, ModelServer, direction
 from tests.support.servers import LocalServer
@@ -228,19 +224,3 @@ def test_import_that_may_not_alter_the_collection_says_so(
     assert [row["second"] for row in rows_of(sites.target, "plain")] == [
         row["second"] for row in exported if row["text"]
     ]
-
-
-def test_functions_of_the_earlier_import_still_keep_keys_and_embeddings(
-    sites: Sites, exported: list[dict[str, Any]], tmp_path: Path, capsys: Any
-) -> None:
-    create_empty(sites, "earlier")
-    sources = [open_source(export(sites, tmp_path / "earlier.parquet", capsys), TextFileOptions("", ""))]
-    found, schema = survey(sources, lambda _: None), MilvusServer(sites.target).describe("earlier")[0]
-    supplied = row_checks.find_supplied(sites.target, schema, found, sources)
-    guess = propose("earlier", found, sources, [], TextColumns())
-    proposal = adapt_proposal(schema, guess, keeps_names=True, supplied=supplied)
-    with row_checks.accepting_supplied(sites.target, proposal, print) as accepted:
-        for _ in range(2):
-            batches = row_checks.fitted_batches(sources, accepted, print)
-            row_checks.fill(sites.target, accepted, batches, lambda _: None, replace=True)
-    assert rows_of(sites.target, "earlier") == exported and not sites.model.calls

@@ -5,9 +5,11 @@ They need the Hugging Face hub or its cache. With `-s`, each test prints the eng
 
 from __future__ import annotations
 
+from importlib.resources import as_file, files
 from pathlib import Path
 
 import numpy as np
+import pyarrow.parquet
 import pytest
 from huggingface_hub import constants
 from tools.reference_vectors import EMBEDDING_MODELS, FILE, QUERY, RERANKER, TEXTS
@@ -39,6 +41,13 @@ def test_vectors_equal_the_reference(name: str) -> None:
     print(f"{name} ran on {encoder.engine}: cosine {lowest_cosine(vectors, expected):.7f}")
     assert lowest_cosine(vectors, expected) >= 0.9999
     np.testing.assert_allclose(np.linalg.norm(vectors, axis=1), np.linalg.norm(expected, axis=1), rtol=1e-3)
+
+
+def test_default_model_reproduces_the_demos_embeddings() -> None:
+    with as_file(files("elanus.app").joinpath("sample", "queries.parquet")) as path:
+        table = pyarrow.parquet.read_table(path).slice(0, 5)
+    vectors = load_encoder(fetch_model(DEFAULT_EMBEDDING)).embed(table["text"].to_pylist())
+    assert lowest_cosine(vectors, np.array(table["embedding"].to_pylist(), np.float32)) > 0.999
 
 
 def test_onnx_export_equals_the_reference() -> None:

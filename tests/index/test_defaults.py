@@ -11,14 +11,15 @@ from elanus.index import registry
 from elanus.index.contract import RowMask, SearchParams, VectorIndex
 from elanus.index.defaults import BACKGROUND, default_params
 from elanus.index.inverted_file.ivf import IvfIndex
-from elanus.index.planner import VectorSearch, plan_estimates, plan_vector_search
-from elanus.index.rescoring import CodedVectors, rescore
+from elanus.index.inverted_file.list_plans import CodedVectors
+from elanus.index.planner import VectorSearch, plan_vector_search
 from elanus.index.vectors import Vectors
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
 from elanus.testing.conformance.filtered_search import K
 from elanus.testing.conformance.recall import measure_recalls
+from tests.support.rescoring import rescore
 
 ROWS, DIMENSION = 4000, 32
 
@@ -67,7 +68,7 @@ def test_vectors_on_disk_get_the_calibration() -> None:
     index, data = build("SCANN"), draw()
     assert isinstance(index, IvfIndex)
     column, request = Vectors(data.stored), VectorSearch(data.queries, K, Metric.L2)
-    estimates = plan_estimates(CodedVectors(index, column), request, None).run(request)
+    estimates = CodedVectors(index, column).plan(request, None).run(request)
     hits, scores = rescore([column], [estimates], data.queries, K, Metric.L2)[0], data.scores(Metric.L2)
     assert recall_by_score(hits, scores, reference_best(scores, K, Metric.L2), Metric.L2) >= 0.93
 

@@ -19,17 +19,12 @@ from elanus.index.calibrate import recall
 from elanus.index.columns.sparse import pack_sparse_queries
 from elanus.index.contract import BestRows, Bools, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.parameters import Setting
-from elanus.index.planner import (
-    NEARLY_ALL,
-    WIDENING_MAX,
-    VectorSearch,
-    estimate_us,
-    in_range,
-    plan_vector_search,
-    search_planned,
-)
+from elanus.index.planner import VectorSearch, estimate_us, plan_vector_search, search_planned
+from elanus.index.plans import NEARLY_ALL
+from elanus.index.post_filter import WIDENING_MAX
 from elanus.index.scan.brute_force import cost_us, search_exact
 from elanus.index.scan.faiss_kernels import library
+from elanus.index.scan.range_search import in_range
 from elanus.index.vectors import Vectors, normalize
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric

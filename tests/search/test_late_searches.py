@@ -12,7 +12,6 @@ from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import parse_filter
 from elanus.index import registry
 from elanus.index.contract import BestRows
-from elanus.index.rescoring import rescore
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.vectors import Residency, Vectors
 from elanus.model.columns import Batch, Column
@@ -28,6 +27,7 @@ from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
 from tests.segment.segment_worlds import sealed_of
+from tests.support.rescoring import rescore
 
 KEY, VECTOR, SIDE = range(100, 103)
 SEGMENTS, ROWS, DIMENSION, K = 6, 1500, 32, 10

@@ -8,12 +8,11 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from elanus.legacy.grpc_server import GrpcServer
-
 from elanus.base.runtime.system import real_runtime
 from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.http_server import HttpServer
 from tests.support.waiting import WAIT_S_MAX
+from tests.wire.grpc_reference import GrpcServer
 from tests.wire.wire_memory_frontend import MemoryFrontend
 
 SERVERS = {"http": HttpServer, "grpc": GrpcServer}
@@ -35,9 +34,8 @@ class Serving:
             report=self.reports.append,
             observe=lambda name, code, seconds: self.observed.append((name, code, seconds)),
             connection_age_s_max=connection_age_s_max,
+            certificates=certificates,
         )
-        if certificates is not None:
-            self.server.encrypt(certificates)
 
     @property
     def uri(self) -> str:

@@ -14,8 +14,9 @@ from elanus.app.config.settings import SettingsError
 from elanus.app.config.store_urls import StoreUrlError
 from elanus.app.distributed import supervisor
 from elanus.app.distributed.supervisor import Child, Plan, children, holds_sockets, supervise
+from elanus.app.exit_codes import EXIT_IN_USE
 from elanus.app.server.cluster_id import ForeignStoreError, MovedError
-from elanus.app.server.serve import ERROR_PREFIX, EXIT_FAILED, EXIT_IN_USE, EXIT_WRONG_SETTINGS, exit_code
+from elanus.app.server.serve import ERROR_PREFIX, EXIT_FAILED, EXIT_WRONG_SETTINGS, exit_code
 from elanus.base.errors import CorruptedError, ElanusError, InUseError, StorageError, UnavailableError
 from elanus.meta.etcd_maintenance import UnsafeEtcdError
 from elanus.objects.conditional_put_check import UnsafeStoreError

@@ -13,10 +13,7 @@ from pymilvus import MilvusClient, MilvusException
 
 import elanus
 from elanus.app.config.settings import AccessSettings, ServerSettings, Settings, StorageSettings
-from elanus.app.server import access, listener
-from elanus.app.server.process import Host
 from elanus.app.server.standalone import Standalone
-from elanus.app.server.telemetry import ProcessIdentity
 
 pytestmark = pytest.mark.slow
 ROUTES = (
@@ -77,24 +74,3 @@ def test_grpc_transport_is_guarded(tmp_path: Path) -> None:
         client.close()
 
     run_client(settings_of(tmp_path, transport="grpc", has_access_control=True), check)
-
-
-def test_released_steps_still_assemble_a_guarded_listener(tmp_path: Path) -> None:
-    settings = settings_of(tmp_path, has_access_control=True)
-
-    async def main() -> None:
-        server, host = await Standalone.start(settings), Host(settings)
-        proxy = server.roles.proxy
-        proxy.offer_files(server.objects)
-        host.telemetry.identity = ProcessIdentity("embedded")
-        assert host.telemetry.monitor.describe().mode == "embedded"
-        wire = listener.client_server(proxy, host, settings.server)
-        await access.control_access(wire, proxy, 1, host, settings)
-        address = await listener.listen(wire, settings.server)
-        statuses = [await asyncio.to_thread(status_of, address, *route) for route in ROUTES]
-        await wire.stop(0.1)
-        await host.close()
-        await server.stop(0.1)
-        assert statuses == [401, 401, 403, 200, 200]
-
-    asyncio.run(main())

@@ -152,14 +152,6 @@ def test_late_read_makes_room_only_for_a_call_that_still_waits(is_cancelled: boo
     assert list(rounds.outcomes) == ["late" if is_cancelled else "refused"]
 
 
-def test_released_call_that_settles_a_cost_records_it() -> None:
-    queue = FairQueue[int]()
-    queue.push("ada", 0, 0)
-    _, flow, estimate_s = queue.pop()
-    flow.settle(estimate_s, 1.0)
-    assert queue.find_busiest() == ("ada", 0, 1.0)
-
-
 def test_idle_flows_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fair_queue, "IDLE_FLOWS_MAX", 5)
     queue = FairQueue[int]()

@@ -20,7 +20,6 @@ import pytest
 
 from elanus.base.errors import InUseError, OverloadedError, StorageError, UnavailableError
 from elanus.base.process.directory_lock import DirectoryLock
-from elanus.base.runtime import thread_pools
 from elanus.base.runtime.core_reservation import LongWork
 from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.base.runtime.tasks import TaskScope
@@ -125,17 +124,6 @@ def test_only_work_that_no_search_waits_for_has_low_priority(
             await compute.run_build(run_long_step, lambda: 1 // 0)
 
     assert with_runtime(work) == []
-
-
-@needs_linux("threads have a priority of their own on Linux only")
-def test_the_released_call_at_the_lowest_priority_leaves_its_caller_its_own() -> None:
-    seen: list[int] = []
-    before = read_niceness()
-    thread_pools.run_at_lowest_priority(lambda: seen.append(read_niceness()))
-    assert seen == [thread_pools.LOWEST_NICENESS]
-    assert read_niceness() == before
-    with pytest.raises(ZeroDivisionError):
-        thread_pools.run_at_lowest_priority(lambda: 1 // 0)
 
 
 def read_niceness() -> int:

@@ -5,14 +5,11 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Callable
 from itertools import product
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pytest
-from elanus.legacy.vamana import Adjacency, VamanaParams, link, link_back, thin
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -23,6 +20,7 @@ from elanus.index.contract import BestRows, RowMask
 from elanus.index.errors import SearchParameterError
 from elanus.index.graphs.diskann import DiskAnn, Layout, pack
 from elanus.index.graphs.diskann_build import breadth_first, build_graph, distinct, entry_of
+from elanus.index.graphs.diskann_layout import Adjacency
 from elanus.index.native.graph import KERNEL
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -47,44 +45,6 @@ def whole_numbers(rows: int, dimension: int, seed: int) -> np.ndarray:
     random = np.random.default_rng(seed)
     points = np.unique(random.integers(-8, 9, (rows, dimension)), axis=0).astype(np.float32)
     return np.ascontiguousarray(points[random.permutation(len(points))])
-
-
-def graph_by(points: np.ndarray, shape: VamanaParams, kernels: tuple[Callable[..., Any], ...]) -> Adjacency:
-    """Build the graph in batches with the given implementations of the three kernels."""
-    link_, link_back_, thin_ = kernels
-    count = len(points)
-    graph, marks = (
-        Adjacency(np.full((count, 11), -1, np.int32), np.zeros(count, np.int32)),
-        np.zeros(count + 1, np.int32),
-    )
-    done, size = 1, 1
-    while done < count:
-        batch = np.arange(done, min(count, done + size), dtype=np.int32)
-        out = link_(points, graph, shape, batch, marks)
-        graph.neighbours[batch, : shape.degree] = out
-        graph.degrees[batch] = (out >= 0).sum(axis=1)
-        edges = np.column_stack((out[out >= 0], np.repeat(batch, (out >= 0).sum(axis=1)))).astype(np.int32)
-        edges = edges[np.lexsort((edges[:, 1], edges[:, 0]))]
-        firsts = np.flatnonzero(np.append(True, edges[1:, 0] != edges[:-1, 0]))
-        link_back_(points, graph, shape, np.append(firsts, len(edges)).astype(np.int64), edges)
-        done, size = done + len(batch), min(2 * size, 30)
-    thin_(points, graph, shape, 0, count)
-    return graph
-
-
-@pytest.mark.extended
-@pytest.mark.soak
-def test_graph_build_matches_numpy_fallback() -> None:
-    pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy fallbacks")
-    for seed in range(3):
-        points, shape = whole_numbers(200, 6, seed), VamanaParams(0, 20, 8, 1.2)
-        kernels = (link, link_back, thin)
-        ours = graph_by(points, shape, tuple(one.compiled for one in kernels))
-        reference = graph_by(points, shape, tuple(one.reference for one in kernels))
-        assert ours.degrees.tolist() == reference.degrees.tolist()
-        for row, degree in enumerate(ours.degrees):
-            assert ours.neighbours[row, :degree].tolist() == reference.neighbours[row, :degree].tolist()
-        assert ours.degrees.max() <= 8
 
 
 @pytest.mark.extended

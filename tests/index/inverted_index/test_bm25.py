@@ -18,7 +18,7 @@ from elanus.index.compiled.text_postings import best_documents
 from elanus.index.contract import RowMask, VectorIndex
 from elanus.index.errors import IndexParameterError
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B, term_weights
-from elanus.index.inverted_index.sparse_interim import SparseInterim, extend_postings, invert_column
+from elanus.index.inverted_index.sparse_interim import SparseInterim, invert_column
 from elanus.index.inverted_index.term_statistics import term_statistics
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.model.errors import RequestError
@@ -92,10 +92,7 @@ def test_index_of_first_rows_plus_scan_covers_all_rows(seed: int, known: int, me
     params: dict[str, object] = {K1: 1.2, B: 0.75, MEAN_LENGTH: 30.0} if metric is Metric.BM25 else {}
     if seed % 4 == 0:
         params["radius"] = 1.0
-    head = None
-    for stop in (known * 3 // 4, known * 15 // 16, known):
-        head = extend_postings(head, SparseVectors(column.values[:stop]), metric, params)
-    assert head is not None
+    head = invert_column(SparseVectors(column.values[:known]), metric, params)
     index = SparseInterim(head, column)
     terms = np.unique(random.integers(0, TERMS, 6)).astype(np.uint32)
     packed = pack_sparse_queries([entries(terms, random.random(len(terms)) + 0.1)] * 2)

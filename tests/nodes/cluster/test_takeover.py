@@ -57,7 +57,7 @@ def test_superseded_owner_can_neither_read_nor_write() -> None:
         await client.insert(rows([10, 11]))
         vchannel = (await world.meta.range(SHARDS))[0].key.removeprefix(SHARDS)
         old = world.process.streaming
-        served = (await world.process.leader.placement.shard(vchannel)).manifest  # type: ignore[union-attr]
+        served = (await world.process.leader.placement.shards.read(vchannel)).manifest  # type: ignore[union-attr]
         new = await second_owner(world, pchannel_of(vchannel))
         strong = ShardRead(vchannel=vchannel, level=ConsistencyLevel.STRONG, count_only=True)
         eventually = ShardRead(vchannel=vchannel, level=ConsistencyLevel.EVENTUALLY, count_only=True)
@@ -72,11 +72,11 @@ def test_superseded_owner_can_neither_read_nor_write() -> None:
         # The old owner's flush is rejected as a whole.
         await old.flush(vchannel)
         await world.sleep(5)
-        manifest = (await world.process.leader.placement.shard(vchannel)).manifest  # type: ignore[union-attr]
+        manifest = (await world.process.leader.placement.shards.read(vchannel)).manifest  # type: ignore[union-attr]
         assert manifest.version == served.version
         await new.flush(vchannel)
         await world.sleep(5)
-        assert (await world.process.leader.placement.shard(vchannel)).manifest.term == 2  # type: ignore[union-attr]
+        assert (await world.process.leader.placement.shards.read(vchannel)).manifest.term == 2  # type: ignore[union-attr]
         await new.close()
         await refused(old.write(write), ElanusError)
         await world.kill()

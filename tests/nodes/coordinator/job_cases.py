@@ -248,7 +248,7 @@ class Erasure(Case):
         record = leader.catalog.collection(COLLECTION).record
         state = await self.world.proxy.erasure_state(COLLECTION)
         assert (record.finished_erasure == record.erasure) != bool(state.orphaned_files)
-        shard = await leader.placement.shard(record.vchannels[0])
+        shard = await leader.placement.shards.read(record.vchannels[0])
         assert sum(entry.row_count for entry in shard.manifest.segments) == len(KEYS[1::2])
 
     async def check_undone(self) -> None:

@@ -143,8 +143,6 @@ def test_a_job_resumes_from_a_spilled_listing(monkeypatch: pytest.MonkeyPatch) -
         job_id = await _begin(world, "lake/")
         assert len(await world.process.objects.list(paths.SPILL_PREFIX)) == 1
         assert not (await _job(world, job_id)).state.is_over
-        (files,) = await import_files.list_files(world.process.leader.imports.sources, (("lake/0.json",),))
-        assert [file.name for file in files] == ["lake/0.json"], "the released name still works"
         await _put(world, "lake/later.json", rows([9]))
         await world.restart()
         assert (await _ended(world, job_id)).state is ImportState.COMPLETED

@@ -174,7 +174,7 @@ class Witness(DataNode):
         self.placement: Any = None
 
     async def build(self, task: BuildTask) -> IndexFile:
-        state = await self.placement.shard(task.vchannel)
+        state = await self.placement.shards.read(task.vchannel)
         self.built.append((task.entry.segment_id, state.manifest.segment(task.entry.segment_id) is not None))
         return await super().build(task)
 

@@ -277,7 +277,7 @@ MAJOR = CompactRequest(collection="c", major=True)
 async def _keys_by_segment(world: World) -> list[list[int]]:
     """Return the keys of each segment in the manifest."""
     vchannel = (await world.meta.range(SHARDS))[0].key.removeprefix(SHARDS)
-    manifest = (await world.process.leader.placement.shard(vchannel)).manifest  # type: ignore[union-attr]
+    manifest = (await world.process.leader.placement.shards.read(vchannel)).manifest  # type: ignore[union-attr]
     return [
         pq.read_table(pa.BufferReader(await world.process.objects.get(entry.scalars.key)))["id"].to_pylist()
         for entry in manifest.segments

@@ -5,14 +5,12 @@ from unittest import mock
 
 import numpy as np
 import pytest
-from elanus.legacy.delete_files import MERGED_FILES_MIN, merge_delete_files, plan_delete_merge
 
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.snapshots import CreateSnapshotRequest
 from elanus.model.types import DataType
-from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.jobs import garbage_collector
 from elanus.nodes.coordinator.jobs.garbage_collector import SUPERSEDED_S
 from elanus.testing.client import ID, Client, Row, rows
@@ -146,12 +144,10 @@ def test_dropped_collections_leave_no_directories_and_few_tombstones(monkeypatch
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("protocol_version", [RESOLVES_DELETES - 1, RESOLVES_DELETES])
-def test_a_trickle_of_deletes_rewrites_no_segment_and_leaves_few_files(protocol_version: int) -> None:
-    delete_count = MERGED_FILES_MIN + 3
+def test_a_trickle_of_deletes_rewrites_no_segment_and_leaves_few_files() -> None:
+    delete_count = 19
 
     async def scenario(world: World) -> None:
-        world.process.leader.context.protocol.active = protocol_version
         client = Client(world)
         await client.create()
         await client.create_partition("small")
@@ -163,9 +159,6 @@ def test_a_trickle_of_deletes_rewrites_no_segment_and_leaves_few_files(protocol_
         for key in range(delete_count):
             await client.delete_ids([key])
             await client.flush()
-            if protocol_version < RESOLVES_DELETES and (inputs := plan_delete_merge(shard.manifest, 1 << 63)):
-                leader = world.process.leader
-                await merge_delete_files(leader.context, leader.guard, shard.manifest, inputs)
         await world.sleep(2 * SUPERSEDED_S)
         assert [entry.data_files for entry in shard.manifest.segments] == files
         assert len(shard.manifest.deletes) <= 4

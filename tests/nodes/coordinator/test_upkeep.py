@@ -33,7 +33,7 @@ INDEXED_ROWS = 1100
 
 async def entries_of(world: World, client: Client) -> tuple[SegmentEntry, ...]:
     description = await world.proxy.describe_collection(CollectionRequest(collection=client.name))
-    state = await world.process.leader.placement.shard(description.virtual_channels[0])
+    state = await world.process.leader.placement.shards.read(description.virtual_channels[0])
     assert state is not None
     return state.manifest.segments
 

@@ -156,7 +156,7 @@ def test_segments_of_a_load_that_failed_half_way_are_released(monkeypatch: pytes
 async def segments_of(world: World) -> set[int]:
     """Return the segment ids of the newest manifests."""
     placement = world.process.leader.placement
-    states = [await placement.shard(vchannel) for vchannel in list(placement.shards)]
+    states = [await placement.shards.read(vchannel) for vchannel in list(placement.shards)]
     return {entry.segment_id for state in states if state is not None for entry in state.manifest.segments}
 
 

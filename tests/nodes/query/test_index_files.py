@@ -69,7 +69,7 @@ async def indexed(world: World) -> Client:
 
 async def segment_of(world: World, client: Client) -> SegmentEntry:
     description = await world.proxy.describe_collection(CollectionRequest(collection=client.name))
-    state = await world.process.leader.placement.shard(description.virtual_channels[0])
+    state = await world.process.leader.placement.shards.read(description.virtual_channels[0])
     assert state is not None
     (entry,) = state.manifest.segments
     return entry

@@ -10,22 +10,18 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
-import numpy as np
 import pytest
-from elanus.legacy.plain_search import is_plain_search
 from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.index.effort import plan_with_effort
 from elanus.index.planner import VectorSearchPlan
 from elanus.index.scan import interim
-from elanus.model.columns import Column
-from elanus.model.requests import AddFieldRequest, Consistency, SearchReply, SearchRequest
+from elanus.model.requests import AddFieldRequest, Consistency, SearchReply
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.proxy.reads.search_plan import search_plan
 from elanus.nodes.streaming import sealed_sources, shard_plan, shard_reader
 from elanus.search.plan import sources
 from elanus.testing.harness.standalone import Options, World
@@ -422,17 +418,5 @@ def test_cached_plans_keep_no_released_segment_alive() -> None:
         await world.settle()
         gc.collect()
         assert [one() for one in references] == [None, None]
-
-    run(scenario)
-
-
-@pytest.mark.parametrize("feature", [{"highlighter": {}}, {"ids": Column(np.array([1]))}, {"pattern": 1}])
-def test_search_with_any_further_field_is_not_plain(feature: dict[str, Any]) -> None:
-    async def scenario(world: World) -> None:
-        await Client(world).create()
-        queries = np.zeros((1, 2), np.float32)
-        request = SearchRequest(collection="c", queries=queries, query_type=DataType.FLOAT_VECTOR, params={"topk": "3"})
-        plan = search_plan(await world.process.proxy._cache.get(request), request)
-        assert is_plain_search(plan, request) and not is_plain_search(plan, replace(request, **feature))
 
     run(scenario)

@@ -13,7 +13,7 @@ from elanus.index.contract import RowMask
 from elanus.index.file import read_trailer
 from elanus.index.graphs.hnsw import EF_MIN_DEFAULT
 from elanus.index.native.graph import KernelGraph
-from elanus.index.planner import VectorSearch, plan_kernel
+from elanus.index.planner import Scorer, VectorSearch
 from elanus.index.vectors import Vectors
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -113,7 +113,7 @@ def test_a_filter_does_not_narrow_the_walk() -> None:
     mask = RowMask.of(np.arange(len(vectors)) % 8 > 0)
     with patch.object(KernelGraph, "walk") as walk:
         for passing in (None, mask):
-            plan_kernel(index, Vectors(vectors), VectorSearch(vectors[:1], 10, Metric.L2), passing)
+            Scorer(index, Vectors(vectors)).index_planner.plan(VectorSearch(vectors[:1], 10, Metric.L2), passing)
     unfiltered, filtered = (call.args[2] for call in walk.call_args_list)
     assert filtered.first_ef >= unfiltered.first_ef
     # Without a calibrated slack, as when the kernel was not ready for the build, the pool is the default's.

@@ -21,7 +21,7 @@ from elanus.nodes.coordinator.api.snapshots import Snapshots
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundTasks
 from elanus.nodes.coordinator.jobs.compaction.merges import Merges
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
-from elanus.nodes.coordinator.jobs.imports.manager import ImportJobRunner
+from elanus.nodes.coordinator.jobs.imports.manager import ImportManager
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import WriteReply
@@ -450,7 +450,7 @@ class Unleased(BackgroundTasks):
         return self.retained_from(collection)
 
 
-class Backdating(ImportJobRunner):
+class Backdating(ImportManager):
     """Leaves imported rows with the timestamp of their job's start."""
 
     async def _take_commit_timestamp(self, job: Any) -> int:

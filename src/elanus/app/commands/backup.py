@@ -42,15 +42,12 @@ from elanus.objects.store import ObjectNotFoundError, ObjectStore
 
 ABANDONED_AFTER_S: Final = 86_400
 """A temporary file that has not been written for this long belongs to no running backup."""
-_LATER_OPTIONS: Final = {"keep_for_ms": None, "every_ms": None, "verify": False, "forget": (), "as_of": None}
-"""Defaults for callers that build the arguments of an earlier release."""
 
 
 def make_backup(args: argparse.Namespace) -> None:
     """Run `elanus backup`."""
     if "://" not in args.server and not os.path.exists(f"{args.server}/{META_NAME}"):
         raise BackupError(f"{args.server} holds no store")
-    args = argparse.Namespace(**_LATER_OPTIONS | vars(args))
     if args.every_ms and (args.verify or args.forget):
         raise BackupError("--verify and --forget are for a single backup: run that beside the one with --every")
     if args.every_ms and is_bucket_url(args.server):
@@ -196,7 +193,6 @@ async def _damaged_keys(runtime: Runtime, location: BackupLocation, backups: Seq
 
 def restore_backup(args: argparse.Namespace) -> None:
     """Run `elanus restore`."""
-    args = argparse.Namespace(**_LATER_OPTIONS | vars(args))
     selection = RestoreSelection(dict(args.names), args.access, dict(args.databases))
     path = urlsplit(args.place).path if _is_remote(args.place) else backup_directory(args.place)
 

@@ -100,17 +100,17 @@ class KindChoice(NamedTuple):
 
 def find_table_option(args: argparse.Namespace) -> str | None:
     """Return the first option that is given and applies only to tables."""
-    if getattr(args, "keep_keys", None) is False:
+    if args.keep_keys is False:
         return "--new-keys"
-    return next((f"--{name.replace('_', '-')}" for name in _TABLE_OPTIONS if getattr(args, name, None)), None)
+    return next((f"--{name.replace('_', '-')}" for name in _TABLE_OPTIONS if getattr(args, name)), None)
 
 
 def choose_kind(job: ImportJob) -> KindChoice:
     """Decide by an option, else by the existing collection, else by a Parquet file, else by the number of files."""
     args = job.args
-    if any(getattr(args, name, None) for name in _DOCUMENT_OPTIONS) or getattr(args, "folder", None) is not None:
+    if any(getattr(args, name) for name in _DOCUMENT_OPTIONS) or args.folder is not None:
         return KindChoice(True)
-    if getattr(args, "table", False) or not all(map(_may_hold_documents, args.files)):
+    if args.table or not all(map(_may_hold_documents, args.files)):
         return KindChoice(False)
     if all(os.path.isfile(path) and path.lower().endswith(_NEVER_TABLES) for path in args.files):
         return KindChoice(True)

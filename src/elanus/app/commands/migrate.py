@@ -30,8 +30,9 @@ def run_rebuild(args: argparse.Namespace) -> None:
     """Run `elanus rebuild`."""
 
     async def run() -> RebuildReport:
-        allow_data_loss = getattr(args, "allow_data_loss", False)
-        return await rebuild(flags.load(args, NEEDED), os.environ, _print_progress, allow_data_loss=allow_data_loss)
+        return await rebuild(
+            flags.load(args, NEEDED), os.environ, _print_progress, allow_data_loss=args.allow_data_loss
+        )
 
     made = asyncio.run(run())
     for one in made.lost:

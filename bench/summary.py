@@ -31,6 +31,7 @@ class Headline(NamedTuple):
 
 MEMORY_NOISE_FACTOR: Final = 1.05
 _NUMBER: Final = re.compile(r"\d+(?:,\d{3})*(?:\.\d+)?")
+_CAPTION: Final = re.compile(r"`, on Elanus (?P<release>.+?) with ")
 _DOCUMENTS: Final = Columns("Documents", "Elanus", ("Milvus", "PostgreSQL"))
 _LIVE: Final = _DOCUMENTS._replace(section="Under writes")
 _MILLION: Final = _DOCUMENTS._replace(section="A million rows")
@@ -52,7 +53,10 @@ RAG_HEADLINES: Final = (
     Headline("Look up one chunk at rest, by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
 )
 README_GROUPS: Final = {
-    "A million vectors": MILLION_HEADLINES,
+    "A million vectors": tuple(
+        headline._replace(title=headline.title.replace("in 1 GB", "after a restart in 1 GB"))
+        for headline in MILLION_HEADLINES
+    ),
     "100,000 document chunks, at rest": (
         Headline("Top 10", _DOCUMENTS, "top 10"),
         Headline("Top 10 within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
@@ -120,6 +124,13 @@ def read_figures(headline: Headline, section: str) -> dict[str, str]:
     return {name: _NUMBER.findall(cell)[headline.position] for name, cell in cells.items() if _NUMBER.search(cell)}
 
 
+def read_release(section: str) -> str:
+    """Return the release on which a section's first table was measured. Raises ValueError if no caption names one."""
+    if caption := _CAPTION.search(section):
+        return caption["release"]
+    raise ValueError("the section has no caption that names a release: measure it with `make bench-docs`")
+
+
 def compare(headline: Headline, section: str) -> Comparison:
     """Compare with the best peer. A difference within the noise between runs is level."""
     ours = headline.columns.ours
@@ -141,7 +152,8 @@ def format_readme_table(sections: Mapping[str, str]) -> str:
     servers = list(read_row(sections["Documents"], "top 10"))
     cells = []
     for title, headlines in README_GROUPS.items():
-        cells.append((f"**{title}**", *[""] * len(servers)))
+        release = read_release(sections[headlines[0].columns.section])
+        cells.append((f"**{title}** (Elanus {release})", *[""] * len(servers)))
         for headline in headlines:
             section = sections[headline.columns.section]
             figures = read_row(section, headline.row) | read_figures(headline, section)  # A cell may have only words.

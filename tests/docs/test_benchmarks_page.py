@@ -67,6 +67,15 @@ def test_the_readme_has_the_figures_of_the_page() -> None:
     )
 
 
+def test_each_group_of_the_readme_names_the_release_of_its_run() -> None:
+    sections = publish.read_sections(*publish.PAGES)
+    live = sections["Under writes"]
+    sections["Under writes"] = live.replace(f"Elanus {summary.read_release(live)} with", "Elanus after 7.1.0 with")
+    titles = [line for line in summary.format_readme_table(sections).splitlines() if line.startswith("| **")]
+    assert all("(Elanus " in title for title in titles)
+    assert ["(Elanus after 7.1.0)" in title for title in titles] == [False, False, True]
+
+
 @pytest.mark.slow
 def test_the_server_comparison_starts_in_an_environment_without_elanus(monkeypatch: pytest.MonkeyPatch) -> None:
     variables: dict[str, str] = {}

@@ -23,8 +23,8 @@ from elanus.wire.auth.authorize import AccessGate
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.paths import PATHS
 from elanus.wire.rpc_table import CALLS
-from elanus.wire.serving.http_server import HttpServer
 from tests.access.authorization_cases import PASSWORD, USERS, Known, decision, request_of
+from tests.support.plain_wire import make_http_server
 
 BODY: Final = {
     "dbName": "default",
@@ -114,7 +114,7 @@ class Served:
         self.reports: list[BaseException] = []
         runtime = real_runtime(lambda name, error: self.reports.append(error))
         frontend: Any = Nothing()
-        self.server = HttpServer(
+        self.server = make_http_server(
             frontend,
             runtime,
             report=self.reports.append,

@@ -39,8 +39,8 @@ from elanus.testing.harness.standalone import World, play
 from elanus.wire.auth import authorize
 from elanus.wire.auth.authorize import AccessGate
 from elanus.wire.convert.run_analyzer import AnalyzeRequest
-from elanus.wire.dispatch import RpcDispatcher
 from tests.nodes.node_calls import STRONG, Client, python_values, refused, rows
+from tests.support.plain_wire import make_dispatcher
 
 SECRET = 666
 GRANTED = ("mine", "scratch")
@@ -73,7 +73,7 @@ class Scene:
     def __init__(self, world: World, seed: int = 0) -> None:
         self.world, self.proxy, self.random = world, world.proxy, random.Random(seed)
         self.gate = RacedGate(world.proxy, Trusting())
-        self.calls = RpcDispatcher(world.proxy, world.process.runtime, report=self._fail, observe=lambda *_: None)
+        self.calls = make_dispatcher(world.proxy, world.process.runtime, report=self._fail)
         self.calls.gate = self.gate
         self.secret_ids: set[int] = set()
         self.secret_jobs: list[int] = []

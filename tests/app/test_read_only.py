@@ -76,7 +76,7 @@ def test_readers_share_a_store_that_no_writer_holds(has_lock_file: bool, tmp_pat
 
 
 def test_every_mutating_call_is_refused() -> None:
-    guard, passed = WriteGuard(is_read_only=True), set()
+    guard, passed = WriteGuard(is_read_only=True, reader_token=""), set()
     for name in (name for name, call in CALLS.items() if call.mutates):
         with suppress(ReadOnlyError):
             guard(name, Caller())

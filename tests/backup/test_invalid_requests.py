@@ -23,15 +23,15 @@ from elanus.nodes.protocols.codec import decode_error
 from elanus.objects.checksums import checksum
 from elanus.testing.client import Client, rows
 from elanus.testing.harness.standalone import Options, World, play
-from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.serving.backup_http import PATHS, BackupDispatcher
 from tests.backup.backup_worlds import server_of
+from tests.support.plain_wire import make_dispatcher
 
 
 def test_invalid_requests_are_rejected() -> None:
     async def scenario(world: World) -> None:
         process = world.process
-        calls = RpcDispatcher(world.proxy, process.runtime, report=unexpected, observe=lambda *_: None)
+        calls = make_dispatcher(world.proxy, process.runtime, report=unexpected)
         front = BackupDispatcher(process.runtime, calls, server_of(world), frozenset())
 
         async def call(name: str, argument: Any, method: str = "POST", **headers: str) -> HttpResponse:

@@ -16,6 +16,8 @@ import pytest
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.base.process.subprocess_rpc import CompanionError, RpcSubprocess
+from elanus.base.telemetry.events import QUIET
+from elanus.functions.providers.allowlist import ProviderPolicy
 from elanus.functions.providers.local import RERANKERS, LocalModels, Task, _ModelKey
 from elanus.functions.providers.models import Models
 from elanus.model.errors import FunctionUnavailableError, RequestError
@@ -151,7 +153,9 @@ def test_busy_plugin_gets_more_processes_within_the_budget(
     async def work(models: Models) -> list[int]:
         runtime = models.local._runtime
         monkeypatch.setattr(runtime.memory, "limit_bytes", budget_mib * MIB)
-        local = LocalModels(runtime, count_read_workers=lambda: read_workers, plugin_processes_max=setting)
+        local = LocalModels(
+            runtime, ProviderPolicy(), QUIET, count_read_workers=lambda: read_workers, plugin_processes_max=setting
+        )
         key = _ModelKey("elanus.embeddings", "Lengths", "")
 
         async def count_processes() -> int:

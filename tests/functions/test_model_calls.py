@@ -15,6 +15,7 @@ import pyarrow as pa
 import pytest
 
 from elanus.base.errors import ElanusError, OverloadedError
+from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.system import SystemClock
 from elanus.functions.providers.batches import LIMIT_LIFETIME_S, plan_batches
 from elanus.functions.providers.http import Post, ProviderHttpClient
@@ -164,7 +165,7 @@ def test_query_embeddings_are_cached(server: ModelServer) -> None:
 
 
 def test_query_cache_evicts_least_recently_used() -> None:
-    retained, vector = QueryEmbeddingCache(3 * 500), np.zeros(25, np.float32)
+    retained, vector = QueryEmbeddingCache(MemoryBudget(), 3 * 500), np.zeros(25, np.float32)
     for name in "abc":
         retained.keep(name, vector, "")
     assert retained.find("a") is not None

@@ -21,9 +21,9 @@ from elanus.nodes.coordinator.status.clocks import ClockOffset, warn_of_clocks
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.health import ConditionSource
 from elanus.testing.fakes.virtual_time import run
-from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.rpc_table import CALLS
 from tests.monitoring.test_prometheus import RULES
+from tests.support.plain_wire import make_dispatcher
 
 
 @pytest.mark.parametrize("is_encoded", [False, True])
@@ -36,7 +36,9 @@ def test_call_is_a_success_only_with_a_reply_in_time(
 ) -> None:
     async def main(runtime: Runtime) -> None:
         codes: list[int] = []
-        calls = RpcDispatcher(cast("Any", None), runtime, report=print, observe=lambda _, code, __: codes.append(code))
+        calls = make_dispatcher(
+            cast("Any", None), runtime, report=print, observe=lambda _, code, __: codes.append(code)
+        )
         call = dataclasses.replace(
             CALLS["DescribeCollection"], handle=lambda *_: runtime.clock.sleep(5), encode=lambda *_: b""
         )

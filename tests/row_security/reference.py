@@ -13,6 +13,7 @@ from elanus.testing.client import Client
 from elanus.testing.harness.standalone import World
 from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.rest.dispatch import RestDispatcher
+from tests.support.plain_wire import make_dispatcher
 
 Row = dict[str, Any]
 
@@ -171,7 +172,7 @@ class Server:
 
         if self.world.options.codec:
             self.world.proxy.admit = admit
-        return RpcDispatcher(self.world.proxy, self.world.process.runtime, report=report, observe=lambda *_: None)
+        return make_dispatcher(self.world.proxy, self.world.process.runtime, report=report)
 
     async def respond(self, path: str, **body: Any) -> dict[str, Any]:
         """Return the whole response. `path` is below /v2/vectordb/ unless it starts with a slash."""

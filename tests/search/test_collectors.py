@@ -17,6 +17,7 @@ import numpy as np
 import pytest
 
 from elanus.base.cache_miss import CacheMissError
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import parse_filter
 from elanus.model.channel import ORIGIN
@@ -83,7 +84,7 @@ class Shard:
     def __init__(self, seed: int) -> None:
         self.rng = rng = random.Random(seed)
         thresholds = draw_thresholds(rng)
-        self.executor = SegmentExecutor(None, rng, 1, checks_plans=True, thresholds=thresholds)
+        self.executor = SegmentExecutor(None, rng, 1, checks_plans=True, thresholds=thresholds, memory=NO_BUDGET)
         self.rows: list[Row] = []
         self.now = 0
         self.sealed = []

@@ -7,6 +7,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import parse_filter
 from elanus.model.columns import Batch, Column
@@ -39,6 +40,6 @@ def test_long_values_are_filtered_on_a_thread(data_type: DataType, limit: int, l
     segment = sealed_of(SegmentData(batch, np.ones(ROWS, np.uint64), None), schema, 1, 1)
     assert len(segment.column(VALUE).values) == ROWS  # From here on, decoding costs nothing.
     read = ShardRead(vchannel="", level=ConsistencyLevel.STRONG, limit=limit, output_field_ids=(KEY,))
-    executor = SegmentExecutor(None, random.Random(0), 1)
+    executor = SegmentExecutor(None, random.Random(0), 1, memory=NO_BUDGET)
     plan = executor.plan([segment], read, schema, parse_filter(text, schema), Visibility(9))
     assert (plan.run_inline(LoopBudget()) is not None) == is_inline

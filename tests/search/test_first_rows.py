@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.offload import LoopBudget
 from elanus.base.thresholds import Thresholds
 from elanus.expr import evaluate, parse_filter
@@ -55,7 +56,7 @@ class Segments:
         parts = np.sort(numbers.reshape(count, -1))[rng.permutation(count)]
         self.readers = [self._seal(rng, part, number, text_keys) for number, part in enumerate(parts, 1)]
         self.executor = SegmentExecutor(
-            None, random.Random(0), 1, thresholds=Thresholds(probed_rows_min=0, listed_rows_max=0)
+            None, random.Random(0), 1, thresholds=Thresholds(probed_rows_min=0, listed_rows_max=0), memory=NO_BUDGET
         )
 
     def _seal(self, rng: np.random.Generator, numbers: np.ndarray, segment_id: int, text_keys: bool) -> SealedSegment:

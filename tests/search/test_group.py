@@ -15,6 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.base.errors import ElanusError
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.columns.sparse import pack_sparse_queries
 from elanus.model.channel import Position
@@ -116,7 +117,9 @@ def search(segments: Sequence[GrowingSegment | SealedSegment], read: ShardRead) 
     readers = [one.reader() if isinstance(one, GrowingSegment) else one for one in segments]
 
     async def main(runtime: Runtime) -> Hits:
-        return await SegmentExecutor(runtime.compute, runtime.random, 1).read(readers, read, SCHEMA, SEEN)
+        return await SegmentExecutor(runtime.compute, runtime.random, 1, memory=NO_BUDGET).read(
+            readers, read, SCHEMA, SEEN
+        )
 
     return run(main)
 
@@ -326,7 +329,9 @@ def test_a_duplicate_key_without_a_term_of_the_query_ends_the_search() -> None:
     read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, vector=vector)
 
     async def main(runtime: Runtime) -> Hits:
-        return await SegmentExecutor(runtime.compute, runtime.random, 1).read([segment.reader()], read, schema, SEEN)
+        return await SegmentExecutor(runtime.compute, runtime.random, 1, memory=NO_BUDGET).read(
+            [segment.reader()], read, schema, SEEN
+        )
 
     assert run(main).keys.values.tolist() == [299, 298, 297]
 
@@ -341,7 +346,7 @@ def test_few_groups_are_found_without_ranking_every_row(monkeypatch: pytest.Monk
     looked_at, on_threads = [], list[str]()
 
     async def main(runtime: Runtime) -> Hits:
-        execution = SegmentExecutor(runtime.compute, runtime.random, 1)
+        execution = SegmentExecutor(runtime.compute, runtime.random, 1, memory=NO_BUDGET)
         find_nearest, run_plainly = SourceSearcher._find_nearest, runtime.compute.run
 
         async def noted(function: Any, calls: Any) -> Any:

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import parse_filter
 from elanus.index import registry
@@ -59,7 +60,7 @@ def segment(number: int, index_type: str, metric: str) -> SealedSegment:
 
 
 def search(readers: Sequence[SealedSegment], text: str, params: dict[str, Any], *, on_disk: bool) -> Hits:
-    executor = SegmentExecutor(None, random.Random(0), 1)
+    executor = SegmentExecutor(None, random.Random(0), 1, memory=NO_BUDGET)
     executor.vectors_exceed_memory = on_disk
     for reader in readers:
         reader.residency = Residency.UNCERTAIN if on_disk else Residency.MEMORY

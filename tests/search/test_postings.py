@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.columns.sparse import SparseVectors, pack_sparse_queries
 from elanus.index.compiled.postings import best_rows
@@ -67,7 +68,9 @@ def segments(metric: Metric) -> tuple[SealedSegment, ...]:
 
 def searched(metric: Metric, read: ShardRead) -> Hits:
     async def main(runtime: Runtime) -> Hits:
-        return await SegmentExecutor(runtime.compute, runtime.random, 2).read(segments(metric), read, SCHEMA, SEEN)
+        return await SegmentExecutor(runtime.compute, runtime.random, 2, memory=NO_BUDGET).read(
+            segments(metric), read, SCHEMA, SEEN
+        )
 
     return run(main)
 
@@ -121,7 +124,7 @@ def test_terms_are_counted_in_all_segments(inline_us_max: float) -> None:
     read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, terms=request, at_timestamp=9)
 
     async def main(runtime: Runtime) -> QueryResult:
-        execution = SegmentExecutor(runtime.compute, runtime.random, 2, inline_us_max=inline_us_max)
+        execution = SegmentExecutor(runtime.compute, runtime.random, 2, inline_us_max=inline_us_max, memory=NO_BUDGET)
         return await execution.read(segments(Metric.BM25), read, SCHEMA, SEEN)
 
     found = run(main).terms

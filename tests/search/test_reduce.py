@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.expr import parse_filter
 from elanus.index.contract import RowMask
 from elanus.model.channel import ORIGIN
@@ -159,7 +160,7 @@ def test_a_search_finds_the_nearest_distinct_keys(parts: list[list[int]], sealed
     read = ShardRead(
         vchannel="v", level=ConsistencyLevel.STRONG, at_timestamp=100, vector=vector, filter="id != 5", limit=k
     )
-    execution = SegmentExecutor(InlineCompute(0), SeededRandom(0), 1)
+    execution = SegmentExecutor(InlineCompute(0), SeededRandom(0), 1, memory=NO_BUDGET)
     hits = asyncio.run(execution.read(readers, read, schema, Visibility(100)))
     alive = {key for part in parts for key in part} - {3, 5}
     nearest = sorted(alive, key=lambda key: ((key - query) ** 2, key))[:k]

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import parse_filter
 from elanus.index import registry
@@ -77,7 +78,7 @@ def search(
     results = []
 
     async def scenario(world: World) -> None:
-        executor = SegmentExecutor(world.process.runtime.compute, random.Random(0), 3)
+        executor = SegmentExecutor(world.process.runtime.compute, random.Random(0), 3, memory=NO_BUDGET)
         executor.vectors_exceed_memory = is_on_disk = segments[0].residency is Residency.DISK
         vector = VectorQuery(field_id=VECTOR, metric=Metric.L2, k=K, queries=QUERIES, params=params, is_merged=True)
         read = ShardRead(vchannel="", level=ConsistencyLevel.STRONG, vector=vector)

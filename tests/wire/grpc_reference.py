@@ -20,12 +20,13 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.caller import Caller
 from elanus.model.errors import CallerError
 from elanus.nodes.protocols.contracts import Frontend
-from elanus.wire.dispatch import Observe, Report, RpcDispatcher, too_large
+from elanus.wire.dispatch import Observe, Report, too_large
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rpc_table import CALLS
 from elanus.wire.serving.addresses import address_in_use, socket_path
 from elanus.wire.serving.certificates import Certificates, LoadedCertificate
 from elanus.wire.serving.health import CHECK, WATCH, Health
+from tests.support.plain_wire import make_dispatcher
 
 
 def credentials_of(certificates: Certificates) -> Any:
@@ -88,7 +89,7 @@ class GrpcServer:
         self._runtime = runtime
         self._health = Health()
         self._credentials = None if certificates is None else credentials_of(certificates)
-        self._calls = RpcDispatcher(frontend, runtime, report=report, observe=observe)
+        self._calls = make_dispatcher(frontend, runtime, report=report, observe=observe)
         self._handlers: dict[str, Any] = {
             f"/{SERVICE}/{name}": grpc.unary_unary_rpc_method_handler(partial(self._handle, name))
             for name in self._calls.names

@@ -24,6 +24,7 @@ from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.proto.messages import messages
 from elanus.wire.rpc_table import CALLS
 from tests.nodes.node_calls import NAME, TEXT_ID, VALUE, VECTOR, Client, run
+from tests.support.plain_wire import make_dispatcher
 
 STEPS = (*("Upsert",) * 4, "Delete", "Delete", "flush", "restart", "revoke", "deny", "recreate")
 DENIAL = {"collection.queryRate.max.qps": "0", "collection.searchRate.max.vps": "0"}
@@ -57,7 +58,7 @@ class Store:
 
     def dispatcher(self) -> RpcDispatcher:
         runtime = self.world.process.runtime
-        calls = RpcDispatcher(self.world.proxy, runtime, report=self.faults.append, observe=lambda *_: None)
+        calls = make_dispatcher(self.world.proxy, runtime, report=self.faults.append)
         calls.gate = gate = AccessGate(cast("Any", self), cast("Any", None))
         gate.identify = self.identify  # type: ignore[method-assign,assignment]
         return calls

@@ -14,9 +14,9 @@ from elanus.model.requests import CompactRequest, FlushRequest, FlushStateReques
 from elanus.model.types import CompactionStatus
 from elanus.testing.fakes.virtual_time import run
 from elanus.testing.harness.standalone import World
-from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.long_poll import HOLD_S_MAX, hold_reply, poll_briefly
 from tests.nodes import node_calls
+from tests.support.plain_wire import make_dispatcher
 
 
 @given(st.floats(0, 1), st.sampled_from([0, 0.001, 0.1, 1]), st.just(inf) | st.floats(0, 2))
@@ -57,7 +57,7 @@ def test_a_poll_that_fits_its_timeout_also_does_when_held(timeout_s: float, poll
 
 def test_the_first_poll_of_small_work_reports_its_end() -> None:
     async def scenario(world: World) -> None:
-        calls = RpcDispatcher(
+        calls = make_dispatcher(
             world.proxy, world.process.runtime, report=lambda error: pytest.fail(str(error)), observe=lambda *_: None
         )
         client = node_calls.Client(world, "items")

@@ -10,12 +10,12 @@ from typing import Any
 
 from elanus.base.runtime.system import real_runtime
 from elanus.wire.serving.certificates import Certificates
-from elanus.wire.serving.http_server import HttpServer
+from tests.support.plain_wire import make_http_server
 from tests.support.waiting import WAIT_S_MAX
 from tests.wire.grpc_reference import GrpcServer
 from tests.wire.wire_memory_frontend import MemoryFrontend
 
-SERVERS = {"http": HttpServer, "grpc": GrpcServer}
+SERVERS = {"http": make_http_server, "grpc": GrpcServer}
 
 
 class Serving:

@@ -55,7 +55,7 @@ def start_digests(schema: CollectionSchema, columns: Sequence[str]) -> dict[str,
     }
 
 
-def encode_origin(digests: dict[str, EmbeddingDigest], automatic_key: str | None = None) -> dict[str, str]:
+def encode_origin(digests: dict[str, EmbeddingDigest], automatic_key: str) -> dict[str, str]:
     """Return the key-value metadata of an export."""
     origin = ExportOrigin({name: digest.hexdigest() for name, digest in digests.items()}, automatic_key)
     return {METADATA_KEY: msgspec.json.encode(origin).decode()}

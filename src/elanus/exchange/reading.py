@@ -79,8 +79,8 @@ class _Selection(NamedTuple):
     filter: str
     partitions: tuple[str, ...]
     names: tuple[str, ...]
-    rls_principal: str = ""
-    skip_rls: bool = False
+    rls_principal: str
+    skip_rls: bool
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -165,9 +165,9 @@ async def parse_filter_offloaded(
     compute: Compute,
     text: str,
     schema: CollectionSchema,
-    templates: Mapping[str, object] | None = None,
-    timezone: str = "UTC",
-    casts: tuple[CastPath, ...] = (),
+    templates: Mapping[str, object] | None,
+    timezone: str,
+    casts: tuple[CastPath, ...],
 ) -> Filter:
     """Run `parse_filter`, on a thread if the text or its templates are long."""
     if parsing_us(text, templates) <= INLINE_US_MAX:

@@ -312,7 +312,7 @@ def _mmr(inputs: Sequence[FieldPath], params: Mapping[str, str]) -> MmrRanker:
     )
 
 
-def fit_to_window(ranker: MmrRanker, count: int, *, is_grouped: bool, offset: int = 0) -> MmrRanker:
+def fit_to_window(ranker: MmrRanker, count: int, *, is_grouped: bool, offset: int) -> MmrRanker:
     """Return the ranker for a search that needs `count` hits (offset + limit). Raises RequestError if it cannot be."""
     if is_grouped:
         raise RequestError("the mmr reranker cannot be combined with grouping")

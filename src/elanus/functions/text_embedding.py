@@ -55,7 +55,7 @@ class EmbeddedText:
         text: FieldSchema,
         vector: FieldSchema,
         services: Services,
-        extra_inputs: Sequence[FieldSchema] = (),
+        extra_inputs: Sequence[FieldSchema],
     ) -> None:
         self._params = function.params
         self._vector = vector

@@ -93,7 +93,7 @@ class HttpResponse:
     """A plain HTTP response. The server adds `content-length` and `date`."""
 
     status: int
-    headers: Headers = ()
+    headers: Headers
     body: bytes = b""
 
 

@@ -27,7 +27,7 @@ _PLAIN_TEXT: Final = (
 """Also sent to HTTP/2 clients: it makes gRPC clients fail at once, whereas a clean close makes them keep retrying."""
 
 
-def serving_context(certificate: str, key: str, authority: str = "") -> ssl.SSLContext:
+def serving_context(certificate: str, key: str, authority: str) -> ssl.SSLContext:
     """Create a server TLS context from PEM file paths.
 
     With `authority`, a CA file, clients must present a certificate that it signed. Raises OSError, which includes

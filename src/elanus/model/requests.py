@@ -487,8 +487,7 @@ class SearchRequest(RowRequest, frozen=True, kw_only=True):
     `queries` is an (n, width) array in the placeholder's storage dtype, and `query_type` is its vector type. With
     `ids`, the stored vectors of those rows are the queries instead. `params` is search_params as sent (string to
     string), with the JSON inside `params` left unparsed. `highlighter` holds the highlighting parameters, or None.
-    `aggregation` lists the bucket levels to return instead of hits. `pattern` has no effect; earlier releases cached
-    plans under it.
+    `aggregation` lists the bucket levels to return instead of hits.
     """
 
     queries: np.ndarray
@@ -505,7 +504,6 @@ class SearchRequest(RowRequest, frozen=True, kw_only=True):
     highlighter: dict[str, str] | None = None
     aggregation: tuple[BucketLevel, ...] = ()
     chains: tuple[FunctionChain, ...] = ()
-    pattern: int = 0
 
 
 class HybridSearchRequest(RowRequest, frozen=True, kw_only=True):
@@ -524,7 +522,7 @@ class HybridSearchRequest(RowRequest, frozen=True, kw_only=True):
 
 
 class QueryRequest(RowRequest, frozen=True, kw_only=True):
-    """A scalar query. `params` is query_params as sent. `pattern` is as in `SearchRequest`."""
+    """A scalar query. `params` is query_params as sent."""
 
     partitions: tuple[str, ...] = ()
     filter: str = ""
@@ -532,7 +530,6 @@ class QueryRequest(RowRequest, frozen=True, kw_only=True):
     output_fields: tuple[str, ...] = ()
     params: dict[str, str] = {}
     consistency: Consistency = Consistency()
-    pattern: int = 0
 
 
 class OutgoingField(msgspec.Struct, frozen=True):

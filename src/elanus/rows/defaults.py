@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.limits import FILLED_BYTES_MAX, MIB
+from elanus.base.limits import MIB
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type
 from elanus.model.elements import all_null
 from elanus.model.errors import BadParameterError
@@ -42,7 +42,7 @@ def complete(schema: CollectionSchema, columns: Mapping[str, Column], row_count:
     return result
 
 
-def check_filled(fields: Iterable[FieldSchema], row_count: int, bytes_max: int = FILLED_BYTES_MAX) -> None:
+def check_filled(fields: Iterable[FieldSchema], row_count: int, bytes_max: int) -> None:
     """Raise BadParameterError if nulls or defaults in these fields of `row_count` rows would exceed `bytes_max`."""
     sizes = {field.name: row_count * filler_bytes(field) for field in fields}
     if sum(sizes.values()) > bytes_max:

@@ -16,7 +16,7 @@ import pyarrow as pa
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
 from elanus.model.schema import FieldSchema
-from elanus.model.schema_limits import DEFAULT_LIMITS, SchemaLimits
+from elanus.model.schema_limits import SchemaLimits
 from elanus.rows.validate_column import validate_column_values
 
 type Steps = tuple[str | int, ...]
@@ -55,7 +55,7 @@ def with_values(
     payload: Column,
     *,
     creates_objects: bool = False,
-    limits: SchemaLimits = DEFAULT_LIMITS,
+    limits: SchemaLimits,
 ) -> Column:
     """Replace the value at `steps` in each document with that row's `payload`.
 

@@ -91,7 +91,7 @@ def _decode(text: memoryview, row: int, decode: Callable[[memoryview], dict[str,
         raise WrittenValueError(f"row {row} is not a JSON object: {error}") from error
 
 
-def object_spans(chunk: npt.NDArray[np.uint8], first: int = 0) -> Spans:
+def object_spans(chunk: npt.NDArray[np.uint8], first: int) -> Spans:
     """Find the complete objects in a chunk that starts between two objects. `first` numbers them in errors."""
     steps = _STEPS[chunk]
     steps[in_strings(chunk)] = 0

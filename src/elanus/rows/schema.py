@@ -106,9 +106,7 @@ def assign_field_ids(schema: CollectionSchema) -> CollectionSchema:
     return msgspec.structs.replace(schema, fields=fields, structs=structs, functions=functions)
 
 
-def validate_added_field(
-    schema: CollectionSchema, field: FieldSchema, zone: str, limits: SchemaLimits = DEFAULT_LIMITS
-) -> FieldSchema:
+def validate_added_field(schema: CollectionSchema, field: FieldSchema, zone: str, limits: SchemaLimits) -> FieldSchema:
     """Validate a field to be added to an existing collection, and return it with its default in stored form.
 
     `zone` is the collection's time zone.

@@ -21,7 +21,7 @@ from elanus.expr.operators import geometry, time_zones
 from elanus.expr.operators.timestamps import TIME_FORM, zone_of
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError
-from elanus.model.properties import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
+from elanus.model.properties import TIMEZONE_PROPERTY
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
@@ -32,7 +32,7 @@ _CONVERTED_TYPES: Final = frozenset({DataType.GEOMETRY, DataType.TIMESTAMPTZ})
 class TimeForm(NamedTuple):
     """The output format of timestamps: a time zone, and date parts (empty: ISO text)."""
 
-    zone: str = DEFAULT_TIMEZONE
+    zone: str
     parts: tuple[str, ...] = ()
 
 

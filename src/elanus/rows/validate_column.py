@@ -234,7 +234,7 @@ def check_finite(values: Numbers, field_name: str = "") -> None:
         refuse_number(float(values[wrong][0]), field_name)
 
 
-def refuse_number(value: float, field_name: str = "") -> NoReturn:
+def refuse_number(value: float, field_name: str) -> NoReturn:
     """Raise the error for a value that is not a finite number."""
     text = "NaN" if np.isnan(value) else "+Inf" if value > 0 else "-Inf"
     where = f", in field '{field_name}'" if field_name else ""

@@ -108,7 +108,7 @@ class Candidates(msgspec.Struct, frozen=True):
         )
 
 
-def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: int = 0) -> Candidates:
+def locate_nearest(source: Source, nearest: BestRows, may_repeat_keys: bool, k: int) -> Candidates:
     """Convert the result of searching one segment into `Candidates`, which can be merged with other segments'.
 
     If the segment might have to be searched again, the result also has a score that no unfetched row beats
@@ -134,7 +134,7 @@ def rescore_sources(
     sources: Sequence[Source],
     estimates: Sequence[EstimatedRows],
     request: VectorSearch,
-    known: KnownScores | None = None,
+    known: KnownScores | None,
 ) -> Candidates:
     """Return the `request.k` nearest rows of several segments by exact scores, plus the rows that tie with the k-th.
 

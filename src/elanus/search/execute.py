@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from elanus.base.process.memory_budget import NO_BUDGET, MemoryBudget
+from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.interfaces import Compute, Random
 from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.profile import new_stage
@@ -54,7 +54,7 @@ class SegmentExecutor:
         inline_us_max: float = INLINE_US_MAX,
         checks_plans: bool = False,
         thresholds: Thresholds = DEFAULT_THRESHOLDS,
-        memory: MemoryBudget = NO_BUDGET,
+        memory: MemoryBudget,
     ) -> None:
         self._memory = memory
         self.checks_plans = checks_plans

@@ -74,7 +74,7 @@ def scan_in_field_order(
     read: ShardRead,
     visibility: Visibility,
     masking: MaskContext,
-    last: Any = None,
+    last: Any,
 ) -> Steps[Rows | None]:
     """Find a segment's first `read.limit` rows for an ORDER BY query, reading only its most promising blocks.
 

@@ -15,7 +15,6 @@ from typing import Final
 import numpy as np
 
 from elanus.base.runtime.offload import HIT_US
-from elanus.base.thresholds import DEFAULT_THRESHOLDS
 from elanus.expr import Filter, effort, lowest_key
 from elanus.expr.binding.bound_tree import cost
 from elanus.expr.column_source import PlannedLookups
@@ -59,7 +58,7 @@ def probes_in_key_order(
     read: ShardRead,
     filter_: Filter,
     cache: DerivedCache,
-    rows_min: int = DEFAULT_THRESHOLDS.probed_rows_min,
+    rows_min: int,
 ) -> bool:
     """Return whether a query should try to find its first rows by scanning the segment in primary key order.
 
@@ -80,8 +79,8 @@ def scan_in_key_order(
     limit: int,
     visibility: Visibility,
     masking: MaskContext,
-    key_max: Key | None = None,
-    lookups: PlannedLookups | None = None,
+    key_max: Key | None,
+    lookups: PlannedLookups | None,
 ) -> Steps[Rows | None]:
     """Scan a segment in primary key order until `limit` keys have visible matching rows. Return those rows, ascending.
 

@@ -54,7 +54,7 @@ class MaskContext:
     thresholds: Thresholds = DEFAULT_THRESHOLDS
 
 
-def find_visible(reader: SegmentReader, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
+def find_visible(reader: SegmentReader, visibility: Visibility, rows: Rows | None) -> Mask | None:
     """Return the mask of visible, unexpired rows among all rows or `rows`. None means all. Runs on any thread."""
     mask = reader.visible(visibility, rows)
     expiry = visibility.expiry

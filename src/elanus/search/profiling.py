@@ -25,7 +25,7 @@ def note_segment(span: Span | None, reader: SegmentReader) -> None:
 
 
 def note_vector_search(
-    span: Span | None, reader: SegmentReader, vector: VectorQuery, index: VectorIndex | None = None
+    span: Span | None, reader: SegmentReader, vector: VectorQuery, index: VectorIndex | None
 ) -> None:
     """Record in a profile whether the vectors are on disk, and the index type or that the search is exact.
 

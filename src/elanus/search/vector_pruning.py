@@ -120,7 +120,7 @@ class SegmentRegions:
         self._entries = [entry for entry in entries if entry.regions]
         self._fields: dict[int, _Field | None] = {}
 
-    def plan_phases(self, vector: VectorQuery, requested: ByNode, segment_ratio: float = 0.0) -> PruningPlan | None:
+    def plan_phases(self, vector: VectorQuery, requested: ByNode, segment_ratio: float) -> PruningPlan | None:
         """Plan a search that visits the segments nearest to the queries first, so that it can skip distant ones.
 
         Return None if all `requested` segments should be searched at once. A positive `segment_ratio` makes the

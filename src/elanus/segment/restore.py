@@ -60,7 +60,7 @@ class SourceShard:
 
     primary_id: int
     timestamp: int
-    deletes: Sequence[tuple[Position, Deletes]] = ()
+    deletes: Sequence[tuple[Position, Deletes]]
 
     def marks(self, scalars: ScalarFile, entry: SegmentEntry, vectors: Sequence[RowDeletes] = ()) -> Timestamps:
         """Return each row's `deleted_at` as of the restore timestamp."""

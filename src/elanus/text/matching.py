@@ -74,7 +74,7 @@ class Phrase:
 
     terms: tuple[str, ...]
     positions: tuple[int, ...]
-    slop: int = 0
+    slop: int
 
     def effort(self, spans: Sequence[slice]) -> int:
         return _NEAREST_COST * min((span.stop - span.start for span in spans), default=0)

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from elanus.base.errors import ElanusError
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.meta.catalog import assign, fetch_channel
 from elanus.meta.catalog import run as run_transaction
 from elanus.meta.records import SHARDS
@@ -38,7 +39,7 @@ async def second_owner(world: World, pchannel: str) -> StreamingNode:
     )
     free_bytes = partial(process.runtime.files.free_bytes, world.backend.folder)
     storage = Storage(process.runtime, process.meta, process.objects, free_bytes)
-    execution = SegmentExecutor(process.runtime.compute, process.runtime.random, 1)
+    execution = SegmentExecutor(process.runtime.compute, process.runtime.random, 1, memory=NO_BUDGET)
     node = StreamingNode(2, storage, process.log, execution, limits, process.events)
     node.connect(process.coordinator, dict(process.query))
     channel = await fetch_channel(process.meta, pchannel)

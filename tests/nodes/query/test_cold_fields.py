@@ -17,6 +17,7 @@ import pyarrow as pa
 import pytest
 
 from elanus.base.errors import CorruptedError, OverloadedError
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.thresholds import Thresholds
 from elanus.index.effort import BACKGROUND
@@ -144,7 +145,7 @@ class Nodes:
         self.cache = CachedObjectStore(runtime, self.bucket, "/cache", self.limits)
         self.cache.prepare()
         self.cold, self.local = (
-            QueryNode(runtime, store, SegmentExecutor(runtime.compute, runtime.random, 2))
+            QueryNode(runtime, store, SegmentExecutor(runtime.compute, runtime.random, 2, memory=NO_BUDGET))
             for store in (self.cache, local)
         )
         manifest = Manifest("v", 1, 1, "t", 1, segments=self.entries)

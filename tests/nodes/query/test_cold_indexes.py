@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 
 from elanus.base.errors import CorruptedError
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.graphs import cold_graph
 from elanus.index.profiling import UNVERIFIED_INDEX
@@ -121,7 +122,7 @@ class ColdNode:
                 await self.bucket.put(key, data)
             store = CachedObjectStore(runtime, self.bucket, "/cache", CacheLimits(disk_bytes_max=int(cache_mb * MB)))
             store.prepare()
-            self.node = QueryNode(runtime, store, SegmentExecutor(runtime.compute, runtime.random, 2))
+            self.node = QueryNode(runtime, store, SegmentExecutor(runtime.compute, runtime.random, 2, memory=NO_BUDGET))
             await scenario()
 
         run(start_and_play)
@@ -315,7 +316,7 @@ def test_opening_a_local_graph_verifies_its_vectors() -> None:
         for key, data in cold.objects.items():
             await store.put(key, data)
         cold.runtime = runtime
-        cold.node = QueryNode(runtime, store, SegmentExecutor(runtime.compute, runtime.random, 2))
+        cold.node = QueryNode(runtime, store, SegmentExecutor(runtime.compute, runtime.random, 2, memory=NO_BUDGET))
         await cold.load()
         column = cold.node._loaded.segments[0].column(VECTOR)
         assert isinstance(column, MappedColumn) and column.is_verified

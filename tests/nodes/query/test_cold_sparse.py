@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index import registry
 from elanus.index.columns.sparse import pack_sparse_queries
@@ -125,7 +126,7 @@ class Nodes:
                 cold_fields=(VECTOR,),
             )
             self._nodes = [
-                QueryNode(runtime, store, SegmentExecutor(runtime.compute, runtime.random, 2))
+                QueryNode(runtime, store, SegmentExecutor(runtime.compute, runtime.random, 2, memory=NO_BUDGET))
                 for store in (cached, local)
             ]
             for node in self._nodes:

@@ -12,6 +12,7 @@ import msgspec
 import numpy as np
 import pytest
 
+from elanus.base.process.memory_budget import NO_BUDGET
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.graphs import cold_graph
 from elanus.index.native.graph import KERNEL
@@ -107,7 +108,9 @@ class Node:
                 await self.bucket.put(key, data)
             self.store = CachedObjectStore(runtime, self.bucket, "/cache", CacheLimits(disk_bytes_max=self.cache_bytes))
             self.store.prepare()
-            self.node = QueryNode(runtime, self.store, SegmentExecutor(runtime.compute, runtime.random, 2))
+            self.node = QueryNode(
+                runtime, self.store, SegmentExecutor(runtime.compute, runtime.random, 2, memory=NO_BUDGET)
+            )
             await scenario()
             await self.node.release(self.node.held, 0)
             await asyncio.sleep(5)

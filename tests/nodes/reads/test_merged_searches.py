@@ -21,6 +21,7 @@ from elanus.testing.client import Client, python_values, row
 from elanus.testing.harness.cluster import play_cluster
 from elanus.testing.harness.standalone import play
 from elanus.wire.dispatch import RpcDispatcher
+from tests.support.plain_wire import make_dispatcher
 
 BURST = 60
 OWN = "name == $current_principal"
@@ -79,7 +80,7 @@ def open_dispatcher(world: Any) -> RpcDispatcher:
 
     proxy = world.proxy
     proxy.admit = admit
-    return RpcDispatcher(proxy, world.process.runtime, report=pytest.fail, observe=lambda *_: None)
+    return make_dispatcher(proxy, world.process.runtime, report=pytest.fail)
 
 
 def play_bursts(seed: int, respects: list[str]) -> None:

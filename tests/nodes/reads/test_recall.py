@@ -10,7 +10,6 @@ from typing import Any, cast
 import numpy as np
 import pyarrow as pa
 import pytest
-from msgspec.structs import replace
 
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
@@ -217,7 +216,7 @@ def test_recall_is_learned_from_queries_that_defeat_the_calibration(
         before, fixed_before = await recall(), await recall(**fixed)
         monitor_of(world, 1.0)
         for query in queries[:200]:
-            await client.proxy.search(replace(asking(query, filter), pattern=1))
+            await client.proxy.search(asking(query, filter))
             await world.sleep(0.01)
         monitor_of(world, 0.0)
         assert before < 0.92 and await recall() >= 0.95

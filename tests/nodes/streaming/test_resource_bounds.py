@@ -18,10 +18,10 @@ from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.limits import GROWING_SHARE_STALL
 from elanus.nodes.streaming.shard import Shard
 from elanus.testing.harness.standalone import Options, World
-from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.proto.messages import messages
 from tests.endurance.soak.virtual import entries, roles_with
 from tests.nodes.node_calls import Client, rows, run
+from tests.support.plain_wire import make_dispatcher
 
 ONE_CHANNEL: Final = Options(pchannel_count=1, log_file_bytes_max=8 * KIB)
 BUDGET_BYTES: Final = 256 * KIB
@@ -202,7 +202,7 @@ def test_refused_write_names_the_holder_and_holds_nothing(monkeypatch: pytest.Mo
             return await insert(request)
 
         monkeypatch.setattr(world.proxy, "insert", watched)
-        calls = RpcDispatcher(world.proxy, world.process.runtime, report=pytest.fail, observe=lambda *_: None)
+        calls = make_dispatcher(world.proxy, world.process.runtime, report=pytest.fail)
         method = messages().methods["Insert"]
         with world.process.streaming._storage.runtime.memory.charge(Consumer.IMPORTS, BUDGET_BYTES):
             request = method.request(collection_name=client.name).SerializeToString()

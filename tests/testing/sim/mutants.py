@@ -439,7 +439,7 @@ class Timeless(Snapshots):
 class TimelessRoles(Roles):
     def coordinator(self, *arguments: Any, **named: Any) -> Any:
         coordinator = super().coordinator(*arguments, **named)
-        coordinator._snapshots.__class__ = Timeless
+        coordinator.restore_snapshot.__self__.__class__ = Timeless
         return coordinator
 
 

@@ -14,8 +14,8 @@ from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.proxy.reads import merged_searches
 from elanus.testing.sim import cluster as simulated_cluster
 from elanus.testing.sim.scenario import VirtualCluster, simulate
-from elanus.wire.dispatch import RpcDispatcher
 from tests.nodes.reads.test_merged_searches import MUTANTS, VARIANTS, describe_outcome, draw_request, fill
+from tests.support.plain_wire import make_dispatcher
 
 BURST = 24
 GATHERING_S = 0.05
@@ -28,7 +28,7 @@ class GatheringEntry:
 
     def __init__(self, proxy: Proxy, _: object) -> None:
         self._proxy = proxy
-        self._calls = RpcDispatcher(proxy, proxy.runtime, report=pytest.fail, observe=lambda *_: None)
+        self._calls = make_dispatcher(proxy, proxy.runtime, report=pytest.fail)
         self._opened = asyncio.Event()
         self._is_gathering = False
 

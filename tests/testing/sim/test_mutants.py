@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -34,7 +35,7 @@ def found(name: str) -> str:
 def test_disabled_rule_is_detected(name: str, record_property: pytest.RecordProperty) -> None:
     output = found(name)
     assert output, f"{name} was not found in {SEEDS_MAX} seeds"
-    assert "TypeError" not in output, f"the mutant no longer fits what it changes: {output}"
+    assert not re.search("TypeError|AttributeError", output), f"the mutant no longer fits what it changes: {output}"
     record_property(name, output)
     print(f"\n{name}: {output[:140]}")
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import pairwise, product
 from typing import Final, NamedTuple
 
@@ -51,7 +51,7 @@ class BackupSummary:
     size_bytes: int
     row_count: int
     """Its live rows."""
-    past_names: Mapping[Name, Sequence[TimeRange]] = field(default_factory=dict)
+    past_names: Mapping[Name, Sequence[TimeRange]]
     """The times at which a name was that of a collection which has been renamed since."""
 
     @property
@@ -62,7 +62,7 @@ class BackupSummary:
         """Return the last of its `ranges`, or None if it has none."""
         return max(self.ranges(names), default=None)
 
-    def ranges(self, names: Collection[Name] = ()) -> list[TimeRange]:
+    def ranges(self, names: Collection[Name]) -> list[TimeRange]:
         """Return the times at which it holds the collections that had these names then, by default all collections."""
         if not names:
             return [self._range_from(self.store_from_ms)]

@@ -65,7 +65,7 @@ def run_demo(args: argparse.Namespace) -> None:
     demonstrate(" ".join(args.words), args.data, ui=args.ui, opens_browser=not args.no_browser)
 
 
-def demonstrate(words: str, data: str | None, *, ui: bool = False, opens_browser: bool = True) -> None:
+def demonstrate(words: str, data: str | None, *, ui: bool, opens_browser: bool) -> None:
     """Run the demo in the directory `data`, or a temporary one. `words` is the user's own query, if any.
 
     With `ui`, it ends in the console, and the server runs until Ctrl-C.

@@ -38,7 +38,7 @@ def profile_files(environment: Mapping[str, str]) -> tuple[str, str]:
     return os.path.expanduser(config), os.path.expanduser(credentials)
 
 
-def s3_options(environment: Mapping[str, str], config: str = "", credentials: str = "") -> dict[str, str]:
+def s3_options(environment: Mapping[str, str], config: str, credentials: str) -> dict[str, str]:
     """Return obstore's options, given the text of both files. Raises SettingsError."""
     profile, services = _profile(environment, config, credentials)
     region = environment.get("AWS_REGION") or environment.get("AWS_DEFAULT_REGION") or profile.get("region", "")

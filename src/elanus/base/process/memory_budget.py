@@ -46,7 +46,7 @@ class MemoryFullError(ElanusError):
     code = 9
     action = Action.RETRY
 
-    def __init__(self, detail: str = "") -> None:
+    def __init__(self, detail: str) -> None:
         message = "quota exceeded[reason=memory quota exceeded, please allocate more resources]"
         super().__init__(f"{message}: {detail}" if detail else message)
 

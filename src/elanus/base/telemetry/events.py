@@ -63,7 +63,7 @@ class Events:
         now_ms: Callable[[], int],
         *,
         level: Level = Level.WARNING,
-        sink: Sink = standard_error,
+        sink: Sink,
     ) -> None:
         self._now_ms = now_ms
         self._level = level

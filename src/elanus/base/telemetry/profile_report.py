@@ -96,7 +96,7 @@ def as_text(profile: Stage, advice: Sequence[str] = ()) -> str:
     return "\n".join([*rows, "", _summary(profile), *(f"Advice: {one}" for one in advice)])
 
 
-def as_html(profile: Stage, advice: Sequence[str] = ()) -> str:
+def as_html(profile: Stage, advice: Sequence[str]) -> str:
     """Return a table with a bar for each stage. It has no scripts, and takes its text colour from the page."""
     cell, total_ms = "padding:1px 8px;text-align:left;vertical-align:middle", profile.duration_ms or 1.0
     rows = []

@@ -117,7 +117,7 @@ def _first_foreign_line(path: str) -> int:
         return next(number for number, line in enumerate(file, 1) if not _is_utf8(line.encode("latin-1")))
 
 
-def find_dialect(path: str, encoding: str = "", separator: str = "") -> Dialect:
+def find_dialect(path: str, encoding: str, separator: str) -> Dialect:
     """Detect the file's dialect, except for the options given. Raises UnreadableError if it cannot be decoded."""
     encoding = encoding or find_encoding(path)
     try:

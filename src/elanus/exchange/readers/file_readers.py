@@ -109,7 +109,7 @@ def open_sources(
     return groups
 
 
-def is_table_directory(path: str, excluded: Path | None = None) -> bool:
+def is_table_directory(path: str, excluded: Path | None) -> bool:
     """Return whether `open_sources` finds a table's files in a directory, apart from those below `excluded`."""
     if stored_table(path) is not None:
         return True

@@ -53,7 +53,7 @@ class RowFault(NamedTuple):
     line: int
     column: str
     problem: str
-    cells: tuple[str, ...] = ()
+    cells: tuple[str, ...]
 
     def __str__(self) -> str:
         where = f", column {self.column}" if self.column else ""

@@ -10,15 +10,15 @@ from elanus.exchange.errors import UnreadableError
 from elanus.rows.table_listing import LOG_DIRECTORIES, LOG_ENTRIES_MAX, SUCCESS, Log, LogRefusal, find_enclosing_log
 
 
-def refuse_table_format(directory: Path, below: Path | None = None) -> None:
+def refuse_table_format(directory: Path, below: Path) -> None:
     """Raise UnreadableError if the directory has a log that concerns the one `below`, as far as it may be listed."""
     sizes = {SUCCESS: 0} if os.path.exists(directory / SUCCESS) else {}
     for name in LOG_DIRECTORIES:
         entries = (Path(parent, entry) for parent, inner, files in os.walk(directory / name) for entry in inner + files)
         for path in islice(entries, LOG_ENTRIES_MAX):
             sizes[path.relative_to(directory).as_posix()] = os.path.getsize(path) if os.path.isfile(path) else 0
-    is_committed = below is not None and os.path.exists(below / SUCCESS)
-    if refusal := find_enclosing_log(sizes, (below or directory).as_posix(), is_committed=is_committed):
+    is_committed = os.path.exists(below / SUCCESS)
+    if refusal := find_enclosing_log(sizes, below.as_posix(), is_committed=is_committed):
         raise UnreadableError(describe_refusal(directory, refusal))
 
 

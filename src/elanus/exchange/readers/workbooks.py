@@ -21,7 +21,7 @@ _ZERO_PADDED: Final = re.compile(r"0[0 -]*0")
 _EXACT_MAX: Final = 1 << 53
 
 
-def read_sheet(path: str, notes: list[str], sheet: str = "") -> Block:
+def read_sheet(path: str, notes: list[str], sheet: str) -> Block:
     """Read a sheet, by default that with the most values. Append to `notes` what was not read.
 
     `sheet` is a name, or else a number from 1. Raises UnreadableError.

@@ -17,7 +17,7 @@ from elanus.model.types import DataType
 
 
 def require_columns(
-    proposal: Proposal, found: SurveyResult, schema: CollectionSchema | None = None, *, is_literal: bool = False
+    proposal: Proposal, found: SurveyResult, schema: CollectionSchema | None, *, is_literal: bool
 ) -> None:
     """Raise ProposalError if the files lack a field that the proposal, or the existing collection, requires.
 

@@ -33,7 +33,7 @@ DESCRIPTION: Final = "Created by an import"
 class Guesses(NamedTuple):
     """What the import has chosen and may give up if the server refuses it, because the user did not ask for it."""
 
-    analyzer: bool = False
+    analyzer: bool
     words: bool = False
 
 

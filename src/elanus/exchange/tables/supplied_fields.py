@@ -98,7 +98,7 @@ class SupplyPlanner:
     """Plans an import into an existing collection. `row_security` has those arguments of `write`."""
 
     def __init__(
-        self, client: Any, schema: CollectionSchema, row_security: Mapping[str, Any], *, is_dry_run: bool = False
+        self, client: Any, schema: CollectionSchema, row_security: Mapping[str, Any], *, is_dry_run: bool
     ) -> None:
         self._is_dry_run = is_dry_run
         self._client = client

@@ -15,7 +15,7 @@ from elanus.model.schema import CollectionSchema
 class TargetFacts(NamedTuple):
     """What a plan depends on. `schema` is None for a new collection."""
 
-    schema: CollectionSchema | None = None
+    schema: CollectionSchema | None
     accepts_extra_inputs: bool = True
     is_elanus: bool = True
     has_functions: bool = True

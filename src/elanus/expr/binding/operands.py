@@ -113,7 +113,7 @@ class NameResolver:
 
     __slots__ = ("_casts", "_dynamic", "_fields", "_operands", "_structs")
 
-    def __init__(self, schema: CollectionSchema, casts: Sequence[CastPath] = ()) -> None:
+    def __init__(self, schema: CollectionSchema, casts: Sequence[CastPath]) -> None:
         """`casts` are the JSON paths whose numeric strings are compared as numbers."""
         self._casts = frozenset((cast.field_id, cast.path) for cast in casts)
         self._fields = {field.name: field for field in schema.fields}

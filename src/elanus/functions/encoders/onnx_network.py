@@ -49,7 +49,7 @@ class OnnxNetwork:
 
     engine = "onnxruntime"
 
-    def __init__(self, path: Path, *, keeps_memory: bool = True) -> None:
+    def __init__(self, path: Path, *, keeps_memory: bool) -> None:
         """`keeps_memory` saves allocations, but holds on to what the longest text has needed."""
         runtime = import_runtime()
         options = runtime.SessionOptions()

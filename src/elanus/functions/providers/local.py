@@ -32,7 +32,7 @@ from elanus.base.process.subprocess_rpc import RESPONSE_S_MAX, START_S_MAX, Comp
 from elanus.base.runtime.core_reservation import available_cores
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.telemetry.events import QUIET, Events
+from elanus.base.telemetry.events import Events
 from elanus.functions.encoders.config import Encoding
 from elanus.functions.encoders.names import (
     BUILTINS,
@@ -197,14 +197,14 @@ class LocalModels:
     def __init__(
         self,
         runtime: Runtime,
-        policy: ProviderPolicy | None = None,
-        events: Events = QUIET,
+        policy: ProviderPolicy,
+        events: Events,
         count_read_workers: Callable[[], int] = lambda: 0,
         plugin_processes_max: int = 0,
     ) -> None:
         self._plugin_processes_max = plugin_processes_max
         self._runtime = runtime
-        self._policy = policy or ProviderPolicy()
+        self._policy = policy
         self._events = events
         self._count_read_workers = count_read_workers
         self._bytes_max = int(WEIGHTS_SHARE * runtime.memory.limit_bytes)

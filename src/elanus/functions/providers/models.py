@@ -106,7 +106,7 @@ class _ModelContext:
     at_once: int
     finished: QueryEmbeddingCache
     batch_limits: BatchLimits
-    is_paused: Callable[[], bool] = bool
+    is_paused: Callable[[], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,9 +298,9 @@ class Models:
         # One request gets half of the call slots, so that a large insert does not block searches.
         self._remote_context = _ModelContext(
             runtime.compute,
-            QueryEmbeddingCache(budget=runtime.memory),
+            QueryEmbeddingCache(runtime.memory),
             max(1, calls_max // 2),
-            QueryEmbeddingCache(FINISHED_BYTES_MAX, runtime.memory),
+            QueryEmbeddingCache(runtime.memory, FINISHED_BYTES_MAX),
             BatchLimits(runtime.clock),
             lambda: self.is_paused,
         )

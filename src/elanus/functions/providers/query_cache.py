@@ -21,7 +21,7 @@ _OVERHEAD_BYTES: Final = 400
 class QueryEmbeddingCache:
     """LRU cache of vectors, bounded in bytes."""
 
-    def __init__(self, bytes_max: int = CACHE_BYTES_MAX, budget: MemoryBudget | None = None) -> None:
+    def __init__(self, budget: MemoryBudget, bytes_max: int = CACHE_BYTES_MAX) -> None:
         self._vectors: LruCache[Hashable, Vectors] = LruCache(bytes_max=bytes_max, budget=budget)
 
     def find(self, key: Hashable) -> Vectors | None:

@@ -27,7 +27,7 @@ _NO_PARAMS: Final[SearchParams] = {}
 
 
 def column_for_metric(
-    vectors: Vectors | ScoredVectors, metric: Metric, params: SearchParams = _NO_PARAMS
+    vectors: Vectors | ScoredVectors, metric: Metric, params: SearchParams
 ) -> Vectors | ScoredVectors:
     """Return the column wrapped to score by MHJACCARD or a plug-in metric, or unchanged for any other metric."""
     if metric is Metric.MHJACCARD and isinstance(vectors, BinaryVectors):

@@ -209,7 +209,7 @@ class InterimGraphIndex(CodeScan):
     meant for the real index, so they may raise `ef` here, but never lower it.
     """
 
-    def __init__(self, graph: InterimGraph, vectors: Vectors, walk_cost_factor: float = 1.0) -> None:
+    def __init__(self, graph: InterimGraph, vectors: Vectors, walk_cost_factor: float) -> None:
         super().__init__(graph.codes, vectors)
         self.kernel_graph = self.kernel_graph.with_links(*graph.links.describe_walk(len(vectors)))
         self.size_bytes = graph.size_bytes

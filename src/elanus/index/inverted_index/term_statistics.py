@@ -32,7 +32,7 @@ _NO_TERMS: Final[Dimensions] = np.empty(0, np.uint32)
 
 
 def statistics_cost_us(
-    index: VectorIndex | None, texts: SparseVectors, mask: RowMask | None, terms: Dimensions = _NO_TERMS
+    index: VectorIndex | None, texts: SparseVectors, mask: RowMask | None, terms: Dimensions
 ) -> float:
     """Estimate the microseconds of computing the BM25 statistics of `terms` over the rows in `mask`."""
     if isinstance(index, SparseInterim):

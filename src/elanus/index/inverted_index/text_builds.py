@@ -134,7 +134,7 @@ def build_compressed_postings(
 
 
 def build_shared_postings(
-    index_type: str, field: FieldSchema, stored: Column, texts: Column, inputs: Sequence[InputPostings] = ()
+    index_type: str, field: FieldSchema, stored: Column, texts: Column, inputs: Sequence[InputPostings]
 ) -> Sequence[memoryview]:
     """Build one index file from `texts` that serves both BM25 searches and text match filters.
 

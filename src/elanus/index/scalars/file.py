@@ -89,7 +89,7 @@ def is_of_documents(data: memoryview) -> bool:
 class MappedFile(SectionReader):
     """A memory-mapped scalar index file. The constructor raises CorruptedError if it is invalid."""
 
-    def __init__(self, data: memoryview, verifier: FileBlocks | None = None) -> None:
+    def __init__(self, data: memoryview, verifier: FileBlocks | None) -> None:
         self.data = data
         self.trailer = read_trailer_as(data, ScalarTrailer, MAGIC)
         self.value_type = DataType(self.trailer.value_type)

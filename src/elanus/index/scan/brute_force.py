@@ -49,7 +49,7 @@ WHOLE: Final = RowPart(0, 1)
 """The part that covers all rows of a scan."""
 
 
-def scan_column(query: Floats, vectors: Vectors, squared_distance: bool, part: RowPart = WHOLE) -> Floats:
+def scan_column(query: Floats, vectors: Vectors, squared_distance: bool, part: RowPart) -> Floats:
     """Return the inner products or squared distances (n,) of one query (dim,) with the rows in `part` of a column.
 
     The values may differ from the reported scores in the last bits, so they serve only to select candidates.

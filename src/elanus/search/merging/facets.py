@@ -45,7 +45,7 @@ class BoundLevel(NamedTuple):
 
     key_ids: tuple[int, ...]
     size: int
-    metrics: tuple[Aggregate, ...] = ()
+    metrics: tuple[Aggregate, ...]
     order: tuple[OrderKey, ...] = ()
     top: int = 0
     sort: tuple[OrderKey, ...] = ()

@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 from msgspec.structs import replace
 
-from elanus.base.process.memory_budget import NO_BUDGET, MemoryBudget
+from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_or_offload
 from elanus.expr import Filter, parse_filter_offloaded
@@ -48,7 +48,7 @@ async def merge_first_rows(
     parts: Sequence[QueryResult],
     newest: Sequence[int],
     read_sources: ReadSources,
-    memory: MemoryBudget = NO_BUDGET,
+    memory: MemoryBudget,
 ) -> QueryResult:
     """Merge the results (`parts`) of an ORDER BY query with a limit, keeping only each primary key's newest row.
 

@@ -122,7 +122,7 @@ def _combine(numbers: Numbers, mode: str, weights: tuple[float, ...]) -> Numbers
     return np.asarray((numbers * np.array(weights)[:, None]).sum(axis=0))
 
 
-def apply_chain(hits: Hits, chain: Chain, *, turned: bool = False) -> Hits:
+def apply_chain(hits: Hits, chain: Chain, *, turned: bool) -> Hits:
     """Apply a list of reranking steps (`chain`) to the hits, and return the result. No step may call an ML model.
 
     Pass `turned` if the scores are distances, which the steps then see negated.

@@ -102,7 +102,7 @@ def _to_arrays(prefix: str, values: Values) -> dict[str, np.ndarray]:
 
 
 def open_key_index(
-    data: memoryview, verifier: BlockVerifier | None, thresholds: Thresholds = DEFAULT_THRESHOLDS
+    data: memoryview, verifier: BlockVerifier | None, thresholds: Thresholds
 ) -> tuple[KeyIndex | None, dict[int, Column]]:
     """Return the index in a scalar file, or None if it has none, and its other columns. Raises CorruptedError."""
     end = body_bytes(data)

@@ -13,7 +13,7 @@ from typing import Final
 import numpy as np
 
 from elanus.base.cache_miss import FetchSize, map_gathering_misses
-from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
+from elanus.base.thresholds import Thresholds
 from elanus.index.contract import Floats
 from elanus.index.vectors import FETCHED_BYTE_US, WIDENING_NS, Stored, Vectors, as_float32, cache_once
 from elanus.model.columns import Column, Mask, Rows, Values
@@ -30,8 +30,8 @@ _NO_ROWS: Final = np.empty(0, np.int64)
 def mapped_column(
     values: Values,
     verifier: BlockVerifier | None,
-    valid: Mask | None = None,
-    thresholds: Thresholds = DEFAULT_THRESHOLDS,
+    valid: Mask | None,
+    thresholds: Thresholds,
 ) -> Column:
     """Return the column of `values`, which view the verifier's file (None: it is verified). Raises CorruptedError."""
     if verifier is None:

@@ -65,7 +65,7 @@ def _batch_spans(data: memoryview | bytes) -> tuple[Rows, Rows]:
 class CompressedTexts:
     """The values of a text file, decompressed on demand. With a `verifier`, they are verified by chunk."""
 
-    def __init__(self, data: memoryview | bytes, bounds: Rows, verifier: BlockVerifier | None = None) -> None:
+    def __init__(self, data: memoryview | bytes, bounds: Rows, verifier: BlockVerifier | None) -> None:
         self._data = data
         self._bounds = bounds
         self._verifier = verifier
@@ -211,7 +211,7 @@ class TextLayout:
     files: tuple[TextFile, ...]
     positions: Column
     copied: Rows
-    read: tuple[int, ...] = ()
+    read: tuple[int, ...]
 
 
 def plan_text_layout(column: Column) -> TextLayout:

@@ -16,6 +16,7 @@ import numpy as np
 
 from elanus.access.authorize import Authorizer
 from elanus.access.policy import ADMIN, Grant, Policy, Role, User
+from elanus.base.telemetry.events import QUIET
 from elanus.model.caller import Caller
 from elanus.model.columns import Column
 from elanus.model.requests import OutgoingField, QueryReply, QueryRequest, RowRequest, SearchReply, SearchRequest
@@ -67,7 +68,17 @@ class Gateway:
         self._proxy = proxy
         self._privileges = Authorizer(_POLICY)
         gate = AccessGate(self, Authenticator(proxy.runtime))
-        self._calls = _RaisingDispatcher(proxy, proxy.runtime, report=_raise, observe=lambda *_: None, gate=gate)
+        self._calls = _RaisingDispatcher(
+            proxy,
+            proxy.runtime,
+            report=_raise,
+            observe=lambda *_: None,
+            gate=gate,
+            observer=None,
+            check_write=None,
+            audit=None,
+            events=QUIET,
+        )
         self._entries = cycle((self._run_statement, self._send_message, None))
         self._statements: dict[bytes, Statement] = {}
         self.insert = partial(self._handle, "Insert")

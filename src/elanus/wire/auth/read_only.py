@@ -17,7 +17,7 @@ _RELEASES: Final = frozenset({"ReleaseCollection", "ReleasePartitions"})
 class WriteGuard:
     """Refuses writes to all callers if `is_read_only`, and else to those who present `reader_token`."""
 
-    def __init__(self, *, is_read_only: bool, reader_token: str = "") -> None:
+    def __init__(self, *, is_read_only: bool, reader_token: str) -> None:
         self._is_read_only = is_read_only
         encoded = b64encode(reader_token.encode()).decode()
         self._readers = (encoded, f"Basic {encoded}", f"Bearer {reader_token}") if reader_token else ()

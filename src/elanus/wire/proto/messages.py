@@ -57,7 +57,7 @@ class Messages:
         methods: dict[str, ServiceMethod],
         enums: dict[str, dict[str, int]],
         unread: dict[tuple[str, int], str],
-        files: tuple[bytes, ...] = (),
+        files: tuple[bytes, ...],
     ) -> None:
         self.files = files
         self._classes = classes

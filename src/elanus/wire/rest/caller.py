@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from math import inf
 from typing import Any, Final
 
 import msgspec
@@ -14,7 +13,7 @@ from elanus.base.errors import Action, ElanusError
 from elanus.base.process.worker_pool import WorkerPool
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_or_offload
-from elanus.model.errors import CollectionNotFoundError, UnsupportedError
+from elanus.model.errors import CollectionNotFoundError
 from elanus.model.requests import CollectionReply, CollectionRequest
 from elanus.wire.request_size import Estimate
 from elanus.wire.rpc_spec import Call
@@ -82,14 +81,6 @@ type Claim = Callable[[bytes, Estimate], Awaitable[AbstractContextManager[None]]
 """`request_size.claim_decoding` in this process."""
 
 
-async def _table_only(call: Call, request: Any) -> Any:
-    raise UnsupportedError(call.name)
-
-
-async def _claim_nothing(data: bytes, estimate: Estimate) -> AbstractContextManager[None]:
-    return nullcontext()
-
-
 @dataclass(frozen=True, slots=True)
 class RestCaller:
     """The context of one REST request.
@@ -102,14 +93,14 @@ class RestCaller:
     exchange: Exchange
     compute: Compute
     body_bytes: int
-    database: str = ""
-    takes_int64: bool = True
-    make: Make = _table_only
-    workers: WorkerPool | None = None
+    database: str
+    takes_int64: bool
+    make: Make
+    workers: WorkerPool | None
     """Runs the console's jobs; None if the console is turned off."""
-    idempotency_key: str = ""
-    timeout_s: float = inf
-    claim: Claim = _claim_nothing
+    idempotency_key: str
+    timeout_s: float
+    claim: Claim
 
     def database_of(self, body: Any) -> str:
         """Return the body's database, or else the header's."""

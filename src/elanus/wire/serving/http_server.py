@@ -14,7 +14,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.limits import REQUEST_BYTES_MAX
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.telemetry.events import QUIET, Events
+from elanus.base.telemetry.events import Events
 from elanus.http.application import GrpcCall, GrpcError, Method, Peer, Resume, Site
 from elanus.http.grpc import Status
 from elanus.http.limits import HttpLimits
@@ -66,19 +66,19 @@ class HttpServer:
         *,
         report: Report,
         observe: Observe,
-        gate: Gate | None = None,
-        observer: RequestObserver | None = None,
-        audit: AuditLog | None = None,
-        certificates: Certificates | None = None,
-        token: str = "",
-        reader_token: str = "",
-        is_read_only: bool = False,
-        backups: Backups | None = None,
-        has_console: bool = False,
-        is_grpc_only: bool = False,
-        connection_age_s_max: float = 0.0,
-        web_origins: frozenset[str] = frozenset(),
-        events: Events = QUIET,
+        gate: Gate | None,
+        observer: RequestObserver | None,
+        audit: AuditLog | None,
+        certificates: Certificates | None,
+        token: str,
+        reader_token: str,
+        is_read_only: bool,
+        backups: Backups | None,
+        has_console: bool,
+        is_grpc_only: bool,
+        connection_age_s_max: float,
+        web_origins: frozenset[str],
+        events: Events,
     ) -> None:
         """Create the server.
 

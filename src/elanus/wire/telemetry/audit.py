@@ -116,7 +116,7 @@ class AuditLog:
         self._enqueue(event | {"objects": describe_request(request) | describe_reply(reply)})
 
     # --- logins -----------------------------------------------------------------------------------------------------
-    def record_failed_login(self, caller: Caller, call_name: str, error: NotAuthenticatedError | None = None) -> None:
+    def record_failed_login(self, caller: Caller, call_name: str, error: NotAuthenticatedError) -> None:
         """Log a failed login with its reason, in the server's log too."""
         user, reason = read_claimed_identity(caller.authorization), LoginReason.MALFORMED
         if isinstance(error, LoginFailure):

@@ -57,7 +57,7 @@ def list_table_rows(docs: Path) -> Iterator[Shown]:
     for page in TABLE_PAGES:
         for first, second, *_ in _read_rows((docs / page).read_text("utf-8")):
             for name in CODE.findall(first):
-                yield page, name
+                yield "Python" if name.startswith("elanus.") else page, name
                 if page == "reference/settings.md":
                     yield f"the default {second}", name
                 elif page == "reference/rest.md":

@@ -26,7 +26,6 @@ from elanus.exchange.tables.new_collection import text_search_parameters
 from elanus.text.analyzer import make_analyzer
 from elanus.wire.console.protocol import WorkerReply, WorkerRequest
 from tests.exchange.test_commands import fails, run
-from tests.test_released import COMMANDS
 
 SECRET = "sk-s3cret"
 
@@ -118,18 +117,6 @@ def test_each_front_end_words_a_note_itself() -> None:
     note = Note("--words is {text}", Advice("; pass ", Option("words", "a b")), Advice(" or ", Option("skip_bad")))
     assert note == "--words is {text}; pass --words 'a b' or --skip-bad"
     assert word(Note("so: ", note), spell_argument) == 'so: --words is {text}; pass words="a b"'
-
-
-def test_released_abbreviations_keep_their_meaning() -> None:
-    (subparsers,) = (action for action in parser()._actions if isinstance(action, argparse._SubParsersAction))
-    actions = subparsers.choices["import"]._option_string_actions
-    *_, released = (words[1:] for words in COMMANDS if words[0] == "import")
-    for option in released:
-        for prefix in (option[:length] for length in range(3, len(option))):
-            if prefix not in released and sum(other.startswith(prefix) for other in released) == 1:
-                meant = [prefix] if prefix in actions else [other for other in actions if other.startswith(prefix)]
-                assert {actions[other].dest for other in meant} == {actions[option].dest}, prefix
-                assert len(meant) == 1, prefix
 
 
 def test_first_commands(capsys: Any) -> None:

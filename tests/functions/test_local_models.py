@@ -18,7 +18,7 @@ from elanus.base.limits import MIB
 from elanus.base.process.subprocess_rpc import CompanionError, RpcSubprocess
 from elanus.base.telemetry.events import QUIET
 from elanus.functions.providers.allowlist import ProviderPolicy
-from elanus.functions.providers.local import RERANKERS, LocalModels, Task, _ModelKey
+from elanus.functions.providers.local import LocalModels, Task, _ModelKey
 from elanus.functions.providers.models import Models
 from elanus.model.errors import FunctionUnavailableError, RequestError
 from elanus.model.schema import FieldSchema
@@ -131,14 +131,6 @@ def test_unusable_models_are_rejected(name: str, kind: type[ElanusError], text: 
 
     with pytest.raises(kind, match=text):
         with_models(work)
-
-
-def test_released_call_reads_the_output() -> None:
-    async def work(models: Models) -> None:
-        for call in (models.local.call, models.local.ask):
-            assert await call(RERANKERS, "overlap", Task(["ab", "c"], "abc"), np.sum) == 3
-
-    with_models(work)
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,7 @@ from typing import Final
 
 from elanus.app.commands import flags
 from elanus.app.commands.cluster_connection import ClusterConnection, connect_to_cluster
-from elanus.app.commands.status_text import table
-from elanus.app.commands.terminal import write_output
+from elanus.app.commands.terminal import table, write_output
 from elanus.app.config.settings import SettingsError
 from elanus.base.errors import OutcomeUnknownError, UnavailableError
 from elanus.meta.catalog import fetch_all

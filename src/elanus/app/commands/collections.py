@@ -8,8 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from elanus.app.commands.route_session import RouteSession, open_session
-from elanus.app.commands.status_text import table
-from elanus.app.commands.terminal import ask, print_note, write_output
+from elanus.app.commands.terminal import ask, print_note, table, write_output
 from elanus.app.commands.undo_advice import describe_undrop
 from elanus.base.counts import count_of
 from elanus.base.errors import ElanusError

@@ -7,8 +7,7 @@ import json
 from typing import Any
 
 from elanus.app.commands.route_session import open_session
-from elanus.app.commands.status_text import table
-from elanus.app.commands.terminal import write_output
+from elanus.app.commands.terminal import table, write_output
 
 
 def run(args: argparse.Namespace) -> None:

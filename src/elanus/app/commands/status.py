@@ -15,7 +15,8 @@ import msgspec
 
 from elanus.app.commands.cluster_connection import connect_to_cluster
 from elanus.app.commands.etcd_report import MemberReport, query_members
-from elanus.app.commands.status_text import status_text, table
+from elanus.app.commands.status_text import status_text
+from elanus.app.commands.terminal import table
 from elanus.app.config.settings import Settings
 from elanus.app.server import certificate_expiry
 from elanus.app.server.process_report import process_warnings

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import Final
 
-from elanus.app.commands.terminal import escape_controls
+from elanus.app.commands.terminal import escape_controls, table
 from elanus.model.status import CollectionSummary, JobSummary, MethodCounts, NodeSummary, RequestCounts, StatusReport
 
 COLLECTIONS_SHOWN_MAX: Final = 30
@@ -157,14 +157,3 @@ def size(size_bytes: int) -> str:
     """Format a size with a binary unit."""
     power = min(max(0, size_bytes.bit_length() - 1) // 10, len(_UNITS) - 1)
     return f"{size_bytes / 1024**power:.1f} {_UNITS[power]}" if power else f"{size_bytes} B"
-
-
-def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """Format rows in aligned columns, or return nothing if there are none."""
-    lines = [head, *rows]
-    widths = [max(len(line[column]) for line in lines) for column in range(len(head))]
-    if len(lines) == 1:
-        return ""
-    return "".join(
-        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() + "\n" for line in lines
-    )

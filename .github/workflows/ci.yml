@@ -105,4 +105,5 @@ jobs:
         with:
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
+      - uses: ./.github/actions/toolchains
       - run: sudo --preserve-env env "PATH=$PATH" bash .ci/run

@@ -337,7 +337,7 @@ class Broker(Service):
 
     def __init__(self, script: str, directory: Path, port: int, address: str = "127.0.0.1", **environment: str) -> None:
         if shutil.which("java") is None or shutil.which("mvn") is None:
-            pytest.skip("needs Java 17 and Maven: apt-get install default-jre-headless maven")
+            pytest.skip("needs Java 25 and Maven 3.10")
         command = [str(Path(__file__).resolve().parents[2] / "tools/brokers" / script), str(directory), str(port)]
         self.said = ""
         """The address in the form that the WAL tests expect."""

@@ -2,7 +2,7 @@
 # One Kafka broker for tests: kafka.sh FOLDER PORT
 #
 # Clients use 127.0.0.1:PORT, which is printed once the broker is ready; PORT + 1 is used too. Runs in the foreground
-# until SIGTERM. Data persists in FOLDER. Needs Java 17 and Maven, which downloads 69 MB the first time.
+# until SIGTERM. Data persists in FOLDER. Needs Java 25 and Maven 3.10, which downloads 69 MB the first time.
 # ADDRESS overrides the listen address. For a cluster, NODE is this broker's id and VOTERS lists the controller ports
 # (PORT + 1) of all brokers, as 1@HOST:PORT,2@HOST:PORT,…
 set -euo pipefail
@@ -15,7 +15,7 @@ jars=$here/../../.services/kafka.jars
 
 if ! [ "$jars" -nt "$here/kafka-pom.xml" ] || ! [ -e "$(cut -d: -f1 "$jars")" ]; then
   mvn -q -B -ntp -s "$here/maven-settings.xml" -f "$here/kafka-pom.xml" \
-    org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath -Dmdep.outputFile="$jars" >&2
+    validate org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath -Dmdep.outputFile="$jars" >&2
 fi
 
 cat >"$folder/server.properties" <<PROPERTIES

@@ -2,7 +2,7 @@
 # One Pulsar (broker, bookie and metadata in one process) for tests: pulsar.sh FOLDER PORT
 #
 # Prints the client (PORT) and admin (PORT + 1) URLs once it is ready; PORT + 2 is used too. Runs in the foreground
-# until SIGTERM. Data persists in FOLDER. Needs Java 17, curl, and Maven, which downloads 278 MB the first time.
+# until SIGTERM. Data persists in FOLDER. Needs Java 25, curl, and Maven 3.10, which downloads 278 MB the first time.
 # ADDRESS overrides the listen address 127.0.0.1. EXTRA_PROPERTIES adds settings, one per line.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -14,7 +14,7 @@ jars=$here/../../.services/pulsar.jars
 
 if ! [ "$jars" -nt "$here/pulsar-pom.xml" ] || ! [ -e "$(cut -d: -f1 "$jars")" ]; then
   mvn -q -B -ntp -s "$here/maven-settings.xml" -f "$here/pulsar-pom.xml" \
-    org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath -Dmdep.outputFile="$jars" >&2
+    validate org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath -Dmdep.outputFile="$jars" >&2
 fi
 
 # Without allowEphemeralPorts the bookie ignores its configured port. The bookie's nettyMaxFrameSizeBytes must exceed the

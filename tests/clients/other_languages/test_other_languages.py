@@ -22,7 +22,7 @@ FETCH_S_MAX = 600
 BUILD_S_MAX = 800
 """With an empty cache, Go compiles about 700 packages beside the other tests."""
 RUN_S_MAX = 120
-CLASSPATH = "org.apache.maven.plugins:maven-dependency-plugin:2.8:build-classpath"
+CLASSPATH = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
 
 
 def needed(*programs: str) -> None:
@@ -59,7 +59,7 @@ def node(directory: Path, program: str) -> list[str]:
 
 def java(directory: Path, program: str) -> list[str]:
     needed("java", "javac", "mvn")
-    fetch(directory, "mvn", "-q", "-B", CLASSPATH, "-Dmdep.outputFile=classpath")
+    fetch(directory, "mvn", "-q", "-B", "validate", CLASSPATH, "-Dmdep.outputFile=classpath")
     return ["java", "-cp", (directory / "classpath").read_text(), str(directory / f"{program}.java")]
 
 

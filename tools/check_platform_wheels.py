@@ -25,6 +25,8 @@ PLATFORMS = {
     "macOS 15, Intel": ("x86_64-apple-darwin", {"MACOSX_DEPLOYMENT_TARGET": "15.0"}),
 }
 """Those of docs/reference/platforms.md: uv's name for each, and the variables that give it the oldest version."""
+UNSUPPORTED = {("Windows x64", "3.15")}
+"""faiss-cpu has no wheels for this."""
 CERTIFICATE = {"SSL_CERT_FILE": os.environ["PIP_CERT"]} if os.environ.get("PIP_CERT") else {}
 
 
@@ -45,6 +47,9 @@ def main() -> bool:
     has_passed = True
     for platform in PLATFORMS:
         for python in PYTHONS:
+            if (platform, python) in UNSUPPORTED:
+                print(f"{platform}, Python {python}: not supported")
+                continue
             compiled = sorted(resolve(platform, python) - resolve(platform, python, "--only-binary", ":all:"))
             print(f"{platform}, Python {python}: {'compiles ' + ', '.join(compiled) if compiled else 'wheels only'}")
             has_passed &= not compiled

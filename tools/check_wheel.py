@@ -1,11 +1,13 @@
 """Build the wheel and use it as a user would: `python tools/check_wheel.py`.
 
 The wheel is installed alone into a fresh environment, once with the oldest and once with the newest supported pymilvus,
-and runs the demo and an embedded store.
+and runs the demo and an embedded store. With the newest supported Python, it runs the README's examples, and imports
+and searches a directory, for which it needs the model hub or its cache. $NEWEST_PYTHON selects that interpreter.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -21,6 +23,15 @@ COMPILED = "from elanus.base.jit import is_compiled; print(is_compiled())"
 EMBEDDED = "import elanus; client = elanus.connect('store'); print(client.list_collections()); client.close()"
 PYMILVUS = ("pymilvus==2.6.6", "pymilvus>=3")
 """Requirements for the oldest supported pymilvus and the newest."""
+NEWEST_VERSION = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text())[-1]
+DOCUMENTS = {
+    "bread.md": "Knead flour, water and yeast.",
+    "owls.md": "Owls hunt mice at night.",
+    "tax.txt": "File by May.",
+}
+QUESTION = "nocturnal predators"
+"""It shares no word with a document, so only the model can find the owls."""
+README_TEST = f"{ROOT}/tests/docs/test_examples.py::test_examples_run[README.md]"
 
 
 def run(*command: str | Path, cwd: str) -> str:
@@ -69,6 +80,28 @@ def use(wheel: Path) -> Iterator[str]:
             raise SystemExit("kernels of the installed wheel are not compiled: DISKANN and sparse vectors are slow")
 
 
+def use_with_newest_python(wheel: Path) -> str:
+    """Import and search a directory, run the README's examples, and return a line that says so."""
+    with tempfile.TemporaryDirectory() as directory:
+        run(os.environ.get("NEWEST_PYTHON", f"python{NEWEST_VERSION}"), "-m", "venv", "env", cwd=directory)
+        python, elanus = (Path(directory, "env", "bin", name) for name in ("python", "elanus"))
+        install = ("sh", ROOT / "tools" / "install.sh", python)
+        run(*install, wheel, cwd=directory)
+        Path(directory, "notes").mkdir()
+        for name, text in DOCUMENTS.items():
+            Path(directory, "notes", name).write_text(text)
+        try:
+            run(elanus, "import", "notes", "--to", "my.db", "--yes", cwd=directory)
+            hits = run(elanus, "search", "notes", QUESTION, "--from", "my.db", cwd=directory)
+        finally:
+            subprocess.run([elanus, "stop", "my.db"], cwd=directory, capture_output=True)
+        if not hits.startswith("1. notes/owls.md"):
+            raise SystemExit(f"a search for {QUESTION!r} found:\n{hits}")
+        run(*install, "pytest", "hypothesis", "psutil", cwd=directory)
+        subprocess.run([python, "-m", "pytest", README_TEST], cwd=directory, check=True)
+        return f"{run(python, '--version', cwd=directory).strip()} searches a directory, and runs the README's examples"
+
+
 def main() -> None:
     """Check the wheel, exiting with a message on failure."""
     with tempfile.TemporaryDirectory() as directory:
@@ -76,6 +109,7 @@ def main() -> None:
         sys.stdout.write(f"{wheel.name}: {wheel.stat().st_size} bytes\n")
         for output in use(wheel):
             print(output, flush=True)
+        print(use_with_newest_python(wheel))
 
 
 if __name__ == "__main__":

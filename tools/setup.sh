@@ -1,13 +1,24 @@
 #!/bin/sh
-# Create .venv with the Python of .python-version and install Elanus with the extras in $1; `.venv/.ready-$1` marks success.
+# Create .venv and install Elanus: alone if $1 is `base`, or with the development environment if it is `dev`.
+# `.venv/.ready-$1` marks success. `dev` needs the Python of .python-version; `base` prefers it to the other supported ones.
 # If something is missing, print one line that says what to install. Run by `make`; $PYTHON selects the interpreter.
 set -eu
 cd "$(dirname "$0")/.."
 
 version=$(cat .python-version)
+if [ "$1" = dev ]; then
+    versions=$version extras="[dev]" subject="The development environment"
+else
+    versions=$(sed -n 's/.*Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml | xargs) extras= subject=Elanus
+fi
+wanted="Python $(echo "$versions" | sed 's/ / or /g')"
+
+version_of() {
+    "$1" -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null
+}
 
 is_supported() {
-    [ "$("$1" -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null)" = "$version" ]
+    case " $versions " in *" $(version_of "$1") "*) ;; *) return 1 ;; esac
 }
 
 # Print how to install that Python with venv.
@@ -34,34 +45,41 @@ lock_has_wheels() {
 
 without_venv=
 chosen=
-for candidate in "${PYTHON:-python3}" "${PYTHON:-python$version}"; do
-    is_supported "$candidate" || continue
-    if "$candidate" -c 'import venv, ensurepip' 2>/dev/null; then
-        chosen=$candidate
-        break
-    fi
-    without_venv=yes
-done
+choose() {
+    [ -z "$chosen" ] && is_supported "$1" || return 0
+    if "$1" -c 'import venv, ensurepip' 2>/dev/null; then chosen=$1; else without_venv=$(version_of "$1"); fi
+}
+if [ -n "${PYTHON:-}" ]; then
+    choose "$PYTHON"
+else
+    for one in $versions; do
+        choose "python$one"
+        [ -n "$chosen" ] || [ "$(version_of python3)" != "$one" ] || choose python3
+    done
+    # Here, pyenv runs no Python at all if it lacks that of .python-version.
+    [ -n "$chosen" ] || choose "$(cd / && python3 -c 'import sys; print(sys.executable)' 2>/dev/null)"
+fi
 
 if [ -z "$chosen" ]; then
     if [ -n "$without_venv" ]; then
+        version=$without_venv
         echo "Python $version cannot make virtual environments; install what is missing: $(install_line)" >&2
     elif [ -n "${PYTHON:-}" ]; then
-        echo "PYTHON=$PYTHON is not Python $version; leave PYTHON out, or install that: $(install_line)" >&2
+        echo "PYTHON=$PYTHON is not $wanted; leave PYTHON out, or install that: $(install_line)" >&2
     else
-        echo "Elanus needs Python $version; install it: $(install_line)" >&2
+        echo "$subject needs $wanted; install it: $(install_line)" >&2
     fi
     exit 1
 fi
 
 if ! is_supported .venv/bin/python; then
-    echo "Making .venv with Python $version"
+    echo "Making .venv with Python $(version_of "$chosen")"
     rm -rf .venv
     "$chosen" -m venv .venv
 fi
-echo "Installing Elanus into .venv with what it needs for: $1 (once; a minute or two)"
+echo "Installing elanus$extras into .venv (once; a minute or two)"
 if [ "$1" = dev ] && lock_has_wheels; then locked="--constraint requirements-dev.lock"; else locked=; fi
 # shellcheck disable=SC2086 - two words or none
-sh tools/install.sh .venv/bin/python $locked --editable ".[$1]"
+sh tools/install.sh .venv/bin/python $locked --editable ".$extras"
 .venv/bin/python -m compileall -q src/elanus
 touch ".venv/.ready-$1"

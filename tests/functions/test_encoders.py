@@ -109,6 +109,19 @@ def test_engine_does_not_change_the_revision(tmp_path: Path, monkeypatch: pytest
         load(tmp_path, revision=revision)
 
 
+@pytest.mark.parametrize("has_export", [True, False])
+def test_without_onnx_runtime_another_architecture_is_refused_with_the_python_that_has_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_export: bool
+) -> None:
+    if has_export:
+        write_lookup(tmp_path)
+    write_bert(tmp_path)
+    write_json(tmp_path / "config.json", {"model_type": "mpnet"})
+    monkeypatch.setattr(onnx_network, "is_available", lambda: False)
+    with pytest.raises(UnusableModelError, match=r"only a standard BERT.* with Python 3\.14"):
+        load(tmp_path)
+
+
 def test_loaded_model_keeps_its_weights_when_its_directory_is_overwritten(tmp_path: Path) -> None:
     write_bert(tmp_path)
     encoder, weights = load(tmp_path), tmp_path / "model.safetensors"

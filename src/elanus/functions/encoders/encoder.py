@@ -10,6 +10,7 @@ import numpy as np
 
 from elanus.base.runtime.core_reservation import available_cores
 from elanus.base.runtime.step_pool import SizedStep, StepPool
+from elanus.functions.encoders import onnx_network
 from elanus.functions.encoders.bert import BertNetwork, Floats, read_safetensors
 from elanus.functions.encoders.config import GRAPH_POOLING, ModelConfig, TextTooLongError, UnusableModelError
 from elanus.functions.encoders.model_files import ModelFiles, fetch_model
@@ -108,7 +109,8 @@ class Encoder:
         elif self._graph is not None:
             vectors = self._graph.embed_texts(batch)
         else:
-            raise UnusableModelError(f"the pooling {GRAPH_POOLING} needs onnxruntime, and an export with that output")
+            advice = "" if onnx_network.is_available() else f", and {onnx_network.RUNTIME_ADVICE}"
+            raise UnusableModelError(f"the pooling {GRAPH_POOLING} needs an ONNX export with that output{advice}")
         if self._config.normalizes:
             vectors = vectors / np.linalg.norm(vectors, axis=1, keepdims=True).clip(min=_EPSILON)
         return vectors

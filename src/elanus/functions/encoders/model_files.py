@@ -146,11 +146,13 @@ def _choose_weights(repository: Repository, config: ModelConfig) -> str:
         return exports[0]
     if SAFETENSORS in repository.names and config.architecture.is_plain_bert:
         return SAFETENSORS
+    only_bert = f"only a standard BERT with {SAFETENSORS} runs"
     if exports:
-        raise UnusableModelError("it needs the package onnxruntime, which cannot be imported on the server")
+        raise UnusableModelError(f"without ONNX Runtime {only_bert}, and {onnx_network.RUNTIME_ADVICE}")
     raise UnusableModelError(
-        f"it has no ONNX export ({ONNX_EXPORT}), and without one only a standard BERT with {SAFETENSORS} runs: Elanus "
-        "loads neither a model's own code nor pickles. Export it to ONNX, and name that directory"
+        f"it has no ONNX export ({ONNX_EXPORT}), and without one {only_bert}: Elanus loads neither a model's own code "
+        "nor pickles. Export it to ONNX, and name that directory"
+        + ("" if onnx_network.is_available() else f". Also, {onnx_network.RUNTIME_ADVICE}")
     )
 
 

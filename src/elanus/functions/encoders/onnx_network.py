@@ -13,6 +13,10 @@ import numpy.typing as npt
 from elanus.functions.encoders.config import GRAPH_POOLING, UnusableModelError
 from elanus.functions.encoders.tokenizer import TokenBatch
 
+RUNTIME_ADVICE: Final = (
+    "the server cannot import onnxruntime, which has no wheels for Python 3.15 or for Intel Macs; "
+    "install Elanus with Python 3.14"
+)
 _INPUTS: Final = frozenset({"input_ids", "token_type_ids", "attention_mask", "position_ids"})
 _LOG_ERRORS_ONLY: Final = 3
 

@@ -1,4 +1,4 @@
-"""Binary search in Arrow arrays, with pyarrow's kernel and with the fallback."""
+"""Binary search in Arrow arrays."""
 
 from __future__ import annotations
 
@@ -11,11 +11,9 @@ import pytest
 from elanus.base import sorted_search
 
 
-@pytest.mark.parametrize("has_kernel", sorted({False, sorted_search._HAS_KERNEL}))
 @pytest.mark.parametrize("size", [0, 1, 2, 7, 64, 300])
 @pytest.mark.parametrize("count", [0, 3, 50])
-def test_agrees_with_bisect(monkeypatch: pytest.MonkeyPatch, has_kernel: bool, size: int, count: int) -> None:
-    monkeypatch.setattr(sorted_search, "_HAS_KERNEL", has_kernel)
+def test_agrees_with_bisect(size: int, count: int) -> None:
     rng = random.Random(size)
     texts = ["".join(rng.choices("aé\uffff😀", k=rng.randrange(4))) for _ in range(size + count)]
     values, needles = sorted(texts[:size]), texts[size:]

@@ -1,9 +1,9 @@
 """Resolves the S3 endpoint and credentials as AWS's tools do: the environment first, then the profile in ~/.aws.
 
-obstore reads only the environment, and its endpoint handling varies by version. So the endpoint is always resolved
-here, and the region and keys when only a profile has them. Web identities and container or instance roles are left to
-obstore. An explicitly selected profile that needs more than static keys (an assumed role, SSO, a credential process) is
-rejected, with the command that exports it as variables.
+obstore reads only the environment. So the endpoint is always resolved here, and the region and keys when only a profile
+has them. Web identities and container or instance roles are left to obstore. An explicitly selected profile that needs
+more than static keys (an assumed role, SSO, a credential process) is rejected, with the command that exports it as
+variables.
 """
 
 from __future__ import annotations

@@ -23,7 +23,6 @@ from elanus.model.types import Metric
 
 BLOCK_FLOATS: Final = 1 << 18
 """The most vector values that one call passes to a plug-in metric, so that its arrays stay in the CPU cache."""
-_NO_PARAMS: Final[SearchParams] = {}
 
 
 def column_for_metric(

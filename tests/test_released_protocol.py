@@ -12,13 +12,15 @@ from tools.list_protocol import breaks, listing
 RECORDS = sorted(Path(__file__).parent.joinpath("released/protocols").glob("*.json"))
 GATED: tuple[str, ...] = ()
 """Prefixes of the changes that occur only under a newer protocol version, such as a new member of an enum or union."""
+UNCALLED = ("Coordinator.check_row_security",)
+"""Calls that are gone, and that the previous release offers but never makes. Empty this after a release."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("record", RECORDS, ids=lambda record: record.stem)
 def test_protocol_is_compatible_with_the_release(record: Path) -> None:
     released = json.loads(record.read_text())
-    found = [change for change in breaks(released, listing()) if not change.startswith(GATED)]
+    found = [change for change in breaks(released, listing()) if not change.startswith(GATED + UNCALLED)]
     assert not found, "\n".join(["these break a rolling upgrade; see Compatibility in CONTRIBUTING.md", *found])
 
 

@@ -45,7 +45,7 @@ async def confirmed() -> None:
 
 async def latency(runtime: Runtime, store: ObjectStore, count: int) -> tuple[float, float]:
     """Return the mean seconds of an append and of a put, measured alternately."""
-    writer = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
+    writer = await ObjectLog(runtime, store, merges_slots=False).open(PCHANNEL, 1, ORIGIN, confirmed)
     acks, puts = [], []
     for number in range(count):
         data = os.urandom(RECORD_BYTES)
@@ -63,7 +63,7 @@ async def timed(work: Awaitable[object]) -> float:
 
 async def bandwidth(runtime: Runtime, store: ObjectStore, seconds: float) -> tuple[float, dict[int, float]]:
     """Return the MB/s of large appends, and of bare puts of full slots by concurrency, measured alternately."""
-    writer = await ObjectLog(runtime, store).open("elanus-dml_1", 1, ORIGIN, confirmed)
+    writer = await ObjectLog(runtime, store, merges_slots=False).open("elanus-dml_1", 1, ORIGIN, confirmed)
     data, slot = os.urandom(LARGE_BYTES), os.urandom(SLOT_BYTES)
     numbers = iter(range(1 << 30))
 
@@ -109,7 +109,7 @@ async def forget(store: ObjectStore, prefix: str) -> None:
 async def recovery(runtime: Runtime, store: ObjectStore, slots: int) -> tuple[float, float]:
     """Return the seconds to open and replay `slots` slots, and the seconds of one get."""
     pchannel = "elanus-dml_2"
-    await ObjectLog(runtime, store).open(pchannel, 1, ORIGIN, confirmed)
+    await ObjectLog(runtime, store, merges_slots=False).open(pchannel, 1, ORIGIN, confirmed)
 
     async def put(number: int) -> None:
         key = Key(1, number)
@@ -121,7 +121,7 @@ async def recovery(runtime: Runtime, store: ObjectStore, slots: int) -> tuple[fl
         await asyncio.gather(*(put(number) for number in range(start, min(slots, start + 64))))
     gets = [await timed(store.get(paths.log_slot(pchannel, 1, number))) for number in range(0, slots, slots // 100)]
     start_s = time.perf_counter()
-    log = ObjectLog(runtime, store)
+    log = ObjectLog(runtime, store, merges_slots=False)
     await log.open(pchannel, 2, ORIGIN, confirmed)
     count = 0
     async for _ in log.read(pchannel, ORIGIN):

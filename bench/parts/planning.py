@@ -30,7 +30,6 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry, ValueRange
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import Query, SegmentLoad, ShardTarget, Streaming, TargetChange
@@ -74,7 +73,7 @@ class SyntheticCluster:
         )
         self._load = LoadRecord(collection_id=1).with_replicas((DEFAULT_RESOURCE_GROUP,) * replicas)
         stub: Any = SimpleNamespace
-        context = stub(runtime=runtime, events=QUIET, protocol=ClusterProtocol(), manifests=stub(recent=self))
+        context = stub(runtime=runtime, events=QUIET, manifests=stub(recent=self))
         catalog = stub(loads={1: self._load}, load_id=lambda _: 1)
         peers = Peers(query=self.query, records={0: NodeRecord(role="coordinator", node_id=0)})
         groups = stub(nodes_of=lambda _: tuple(self.query))

@@ -62,10 +62,10 @@ async def recover(log: SharedLog, count: int) -> None:
 
 async def measure(runtime: Runtime, url: str, objects: ObjectStore, options: argparse.Namespace) -> None:
     """Measure one WAL and print its table row."""
-    log = open_log(runtime, url, objects)
+    log = open_log(runtime, url, objects, merges_slots=False)
     p50_ms, p99_ms = np.percentile(await acknowledgements_ms(log, options.batches), [50, 99])
     rows = await rows_a_second(log, options.seconds)
-    recovery_s = await timed(recover(open_log(runtime, url, objects), options.batches))
+    recovery_s = await timed(recover(open_log(runtime, url, objects, merges_slots=False), options.batches))
     print_row(f"`{url.partition(':')[0]}://`", f"{p50_ms:.1f}", f"{p99_ms:.1f}", f"{rows:,.0f}", f"{recovery_s:.1f}")
 
 

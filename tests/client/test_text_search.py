@@ -154,7 +154,7 @@ def test_the_command_suggests_and_corrects(server: LocalServer, client: MilvusCl
     assert "BM25" in fails(capsys, "search", "words", "--like", "1", "--from", server.uri, "--correct-typos")
 
 
-def test_the_previous_release_lacks_only_the_correction(tmp_path: Path, model: Path, capsys: Any) -> None:
+def test_release_0_8_lacks_only_the_correction(tmp_path: Path, model: Path, capsys: Any) -> None:
     package = previous_release(tmp_path / "release", commit=COMMIT_0_8)
     server = LocalServer(tmp_path / "data", prefix=("env", f"PYTHONPATH={package.parent}")).wait_ready()
     try:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from pymilvus import DataType, Function, FunctionType, MilvusClient, MilvusException
+from pymilvus import DataType, Function, FunctionType, MilvusClient
 
 import elanus
 from elanus.app.server.serve import EXIT_WRONG_SETTINGS
@@ -78,20 +78,10 @@ def extend_texts(client: MilvusClient) -> None:
         assert client.query("texts", condition, ["count(*)"])[0]["count(*)"] == TEXT_ROWS - 1
         assert search([f"word{earlier}"], anns_field="terms")[0][0]["id"].startswith(f"{earlier} ")
         assert search([draw_vectors(earlier)[1]], anns_field="vector")[0][0]["id"] == f"{earlier} 1"
-    # A proxy of 0.8.0 ignores the parameter. A later one corrects the word, whatever the other nodes run.
     typed = {"data": ["wordle"], "anns_field": "terms", "search_params": {"params": {"correct_typos": True}}}
     client.upsert("texts", [{"id": "typo", "vector": np.full(TEXT_DIMENSION, 99, "f4"), "text": "worlde"}])
-    assert len(search(**typed, filter="id == 'typo'")[0]) == has_correcting_proxy(client)
+    assert len(search(**typed, filter="id == 'typo'")[0]) == 1
     assert not search(**typed, filter="id != 'typo'")[0]
-
-
-def has_correcting_proxy(client: MilvusClient) -> bool:
-    try:
-        client.search("texts", ["some"], anns_field="terms", output_fields=["$query"])
-    except MilvusException as error:
-        assert "$query" in error.message
-        return False
-    return True
 
 
 def create_numbers(client: MilvusClient) -> None:
@@ -230,7 +220,7 @@ def test_roll_from_the_previous_release(cluster: RollingCluster, order: Sequence
         check_default_indexes(load.client)
     elanus.import_table(load.client, "goods", [{"id": 1, "text": "kettle", "Product Name": "steel"}])
     (function,) = load.client.describe_collection("goods")["functions"]
-    assert "$meta" not in str(function["params"]), "a rollback is still possible"
+    assert "$meta" in str(function["params"])
     assert all(f"protocol.behind active={NEWEST_VERSION - 1}" in one.said() for one in cluster.current.values())
     assert not cluster.faults()
 

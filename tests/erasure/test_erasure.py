@@ -184,7 +184,7 @@ def test_rows_with_their_own_expiry_time_are_erased(on_request: bool) -> None:
 def with_cache_and_object_wal(context: ProcessContext) -> Roles:
     cache = CachedObjectStore(context.runtime, context.objects, "/cache", CacheLimits(memory_object_bytes_max=-1))
     cache.prepare()
-    return Roles(replace(context, objects=cache, log=ObjectLog(context.runtime, context.objects)))
+    return Roles(replace(context, objects=cache, log=ObjectLog(context.runtime, context.objects, merges_slots=False)))
 
 
 @pytest.mark.extended
@@ -209,7 +209,7 @@ def test_a_cluster_erases_its_wal_objects_and_caches(victim: str) -> None:
 def test_merged_wal_objects_are_erased_beside_further_writes() -> None:
     def with_merged_wal(context: ProcessContext) -> Roles:
         runtime = replace(context.runtime, thresholds=Thresholds(merged_batches=8))
-        return Roles(replace(context, log=ObjectLog(runtime, context.objects, may_merge=lambda: True)))
+        return Roles(replace(context, log=ObjectLog(runtime, context.objects, merges_slots=True)))
 
     async def scenario(world: ClusterWorld) -> None:
         client = await with_dead_row(world)

@@ -22,10 +22,7 @@ from elanus.app.server.roles import _is_shared
 from elanus.functions.encoders.config import Encoding
 from elanus.functions.providers.local import EMBEDDINGS, ArrayReply, Task
 from elanus.functions.providers.worker import ModelWorker
-from elanus.functions.revisions import pin_revision
-from elanus.model.schema import FunctionSchema
 from tests.access.served import call
-from tests.functions.model_worlds import with_models
 from tests.functions.test_encoders import load, token_rows
 from tests.support.servers import LocalServer
 from tests.support.waiting import wait_until
@@ -201,16 +198,6 @@ def test_only_a_new_function_exceeds_the_length_of_its_model(serve: Serve, tmp_p
     assert read_length() == "10"
     with pytest.raises(MilvusException, match="different parameters"):
         create(client, str(model), max_tokens="11")
-
-
-@pytest.mark.extended
-def test_no_function_exceeds_the_length_of_its_model_during_a_rolling_upgrade(tmp_path: Path) -> None:
-    write_lookup(tmp_path)
-    write_json(tmp_path / "sentence_bert_config.json", {"max_seq_length": 6})
-    params = {"provider": "local", "model_name": str(tmp_path), "max_tokens": "10"}
-    requested = FunctionSchema(1, "embed", FunctionType.TEXTEMBEDDING, params=params)
-    pinned, _ = with_models(lambda models: pin_revision(requested, (), models, may_extend=False))
-    assert pinned.params["max_tokens"] == "6"
 
 
 def test_decoder_runs_without_earlier_tokens(tmp_path: Path) -> None:

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from elanus.model.automatic_keys import KEYS_END, KEYS_PER_MS, YEAR_MS, key_at_time
 from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
-from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS
 from elanus.nodes.coordinator.key_counter import RESERVED_AHEAD, START_SPREAD_MS
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.client import FIELDS, ID, TEXT_ID, Client, python_values, row
 from elanus.testing.harness.cluster import play_cluster
 from elanus.testing.harness.standalone import World, play
 from tests.backup.backup_worlds import restore_into_world, take
+from tests.support import old_formats
 from tests.timeline.test_import_commit import begin_import, wait_for
 
 ALLOWED = {"allow_insert_auto_id": "true"}
@@ -35,10 +35,8 @@ async def draw(client: Client, count: int = 1) -> list[int]:
 
 def test_new_collections_share_one_counter_and_older_ones_keep_their_range() -> None:
     async def scenario(world: World) -> None:
-        protocol = world.process.leader.context.protocol
-        protocol.active = DRAWS_SHORT_KEYS - 1
-        older = await create(world, "older")
-        protocol.active = DRAWS_SHORT_KEYS
+        with old_formats.long_automatic_keys():
+            older = await create(world, "older")
         clients = [await create(world, shard_count=2), await create(world, "second")]
         keys = [key for client in clients for key in await draw(client, 5)]
         assert 0 <= world.process.runtime.clock.now_ms() - keys[0] / 1024 < START_SPREAD_MS + 60_000

@@ -17,13 +17,13 @@ from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile, Manifest
 from elanus.model.snapshots import CreateSnapshotRequest, RestoreSnapshotRequest
 from elanus.model.types import DataType
-from elanus.nodes.cluster.protocol_version import ROW_ADDRESSED_COLUMNS
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask
 from elanus.testing.harness.standalone import Options, World, play
 from tests.backup.backup_worlds import finished
 from tests.expr.mixed_documents import draw_case, draw_documents
 from tests.nodes.node_calls import FIELDS, Client, row, rows, run
+from tests.support import old_formats
 
 pytestmark = pytest.mark.slow
 
@@ -58,17 +58,15 @@ async def check_reads(client: Client, seed: int) -> None:
     assert await client.ids('text like "%.é12.%"') == [12]
 
 
-def test_format_4_waits_for_the_protocol_and_comes_with_a_compaction() -> None:
+def test_a_compaction_turns_format_1_into_format_4() -> None:
     async def scenario(world: World) -> None:
-        protocol = world.process.leader.context.protocol
-        protocol.active = ROW_ADDRESSED_COLUMNS - 1
-        client = await fill(world)
-        for expected in (1, 1, 4, 4):
+        with old_formats.segments_of_format_1():
+            client = await fill(world)
+        for expected in (1, 4, 4):
             manifest = await read_manifest(world)
             assert msgspec.msgpack.decode(encode(manifest))[0] == manifest.segment_format == expected
             await check_reads(client, manifest.version)
             await client.compact()
-            protocol.active = ROW_ADDRESSED_COLUMNS
 
     run(scenario, Options(codec=True))
 

@@ -66,10 +66,12 @@ def test_write_is_rejected_when_pool_is_full_and_wal_stays_open(monkeypatch: pyt
 def test_follower_retries_decoding_without_missing_records() -> None:
     async def main(runtime: Runtime) -> None:
         store = MemoryObjectStore()
-        writer = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
+        writer = await ObjectLog(runtime, store, merges_slots=False).open(PCHANNEL, 1, ORIGIN, confirmed)
         busy = replace(runtime, compute=BusyCompute())
         followed = Channel(busy, PCHANNEL, cast("Any", None), cast("Any", None), log_is_shared=True)
-        following = ChannelFollower(busy, followed, ObjectLog(busy, store).follow(PCHANNEL, ORIGIN), lambda: None)
+        following = ChannelFollower(
+            busy, followed, ObjectLog(busy, store, merges_slots=False).follow(PCHANNEL, ORIGIN), lambda: None
+        )
         following.start()
         applied: list[Position] = []
         apply = followed.apply

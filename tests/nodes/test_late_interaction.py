@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -19,12 +20,11 @@ from elanus.model.requests import SearchRequest
 from elanus.model.schema import FieldSchema, StructSchema
 from elanus.model.schema_changes import AddStruct, ChangeSchemaRequest
 from elanus.model.types import DataType
-from elanus.nodes.cluster.protocol_version import SIGN_CODES
 from elanus.testing.client import STRONG, python_values
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import FIELDS, Client, row, run
 from tests.nodes.test_documents import read_manifest
-from tests.support import pages
+from tests.support import old_formats, pages
 from tests.support.launcher import ELANUS, launch, stop
 from tests.support.pages import DIMENSION, FIELD, TOKENS, find_best
 from tests.support.releases import COMMIT_0_7, previous_release
@@ -35,24 +35,25 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.extended
 
 
-def test_codes_wait_for_the_protocol_and_stored_graphs_go_on_serving() -> None:
+def test_stored_graphs_go_on_serving_beside_codes() -> None:
     params, half = {"max_capacity": "2", "dim": str(DIMENSION)}, 1100
     part = FieldSchema(
         0, FIELD, DataType.ARRAY_OF_VECTOR, element_type=DataType.FLOAT_VECTOR, type_params=params, nullable=True
     )
 
     async def scenario(world: World) -> None:
-        client, protocol = Client(world, fields=FIELDS[:2]), world.process.leader.context.protocol
+        client = Client(world, fields=FIELDS[:2])
         await client.create(load=False, properties={"collection.autocompaction.enabled": "false"})
         struct = StructSchema(0, "tokens", type_params={"max_capacity": "2"}, nullable=True)
         await world.proxy.change_schema(ChangeSchemaRequest(collection="c", change=AddStruct(struct, (part,))))
         client.fields = (*client.fields, part)
         await client.index(FIELD, {"index_type": "AUTOINDEX", "metric_type": "MAX_SIM_IP"})
         await client.load()
-        for protocol.active, start in ((SIGN_CODES - 1, 0), (SIGN_CODES, half)):
-            await client.insert([{**row(key), FIELD: TOKENS[key].tobytes()} for key in range(start, start + half)])
-            await client.flush()
-            await world.settle()
+        for building, start in ((old_formats.graphs_for_vector_arrays, 0), (nullcontext, half)):
+            with building():
+                await client.insert([{**row(key), FIELD: TOKENS[key].tobytes()} for key in range(start, start + half)])
+                await client.flush()
+                await world.settle()
         segments = (await read_manifest(world)).segments
         assert [index.resolved_type for entry in segments for index in entry.indexes] == ["HNSW", SignCodes.name]
         await client.delete("id % 3 == 0")

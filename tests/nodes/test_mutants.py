@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, cast
@@ -24,7 +25,7 @@ from elanus.model.columns import Column
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.wal_records import WriteRecord
-from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
+from elanus.nodes.coordinator.jobs.compaction.delete_resolution import DeleteResolver
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
@@ -431,9 +432,10 @@ def test_a_broken_rule_is_noticed(scenario: Callable[[World], Any], parts: MakeR
         run(scenario, Options(pchannel_count=1), parts=parts)
 
 
-def test_a_delete_dropped_from_the_manifest_too_early_is_noticed() -> None:
+def test_a_delete_dropped_from_the_manifest_too_early_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(DeleteResolver, "start_due", lambda *_: math.inf)  # so that the delete file stays
+
     async def scenario(world: World) -> None:
-        world.process.leader.context.protocol.active = RESOLVES_DELETES - 1  # so that the delete file stays
         client = Client(world)
         await client.create()
         await client.insert(rows(range(5)))

@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 import threading
 import zlib
-from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
-from typing import Any
 from unittest import mock
 
 import pytest
@@ -17,7 +15,7 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.base.limits import KIB
-from elanus.base.runtime.interfaces import Compute, Runtime
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.thread_pools import DISK_THREADS, PoolCompute
 from elanus.model.channel import Position
 from elanus.model.segment import FileRef
@@ -173,24 +171,3 @@ def test_verifications_on_a_slow_disk_leave_the_threads_of_the_wal_free(monkeypa
                 await asyncio.gather(*verifications)
 
     asyncio.run(main(virtual_time.virtual_runtime()))
-
-
-def test_a_subclass_of_compute_needs_only_the_methods_of_earlier_releases(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checksums, "READ_BYTES", 4 * KIB)
-
-    class EarlierCompute(Compute):
-        async def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
-            return function(*arguments)
-
-        run_background = run_aside = run_io = run
-
-    async def main(runtime: Runtime) -> None:
-        compute = EarlierCompute()
-        for name in vars(Compute):
-            if name.startswith("run"):
-                assert await getattr(compute, name)(str, 7) == "7", name
-        store = await open_posix(runtime, "/objects", lambda error: None)
-        ref = await write_file(runtime, store, "file", bytes(8 * KIB))
-        assert await is_intact(replace(runtime, compute=compute), store, ref)
-
-    virtual_time.run(main)

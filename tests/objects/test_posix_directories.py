@@ -34,22 +34,6 @@ def test_directories_go_with_their_last_object_and_leftovers_at_the_first_listin
         runtime.close()
 
 
-def test_directories_stay_while_another_writer_needs_them(tmp_path: Path) -> None:
-    runtime = real_runtime(lambda name, error: None, cores=1)
-
-    async def scenario() -> None:
-        store = await open_posix(runtime, str(tmp_path), shared=True)
-        store.may_prune = lambda: False
-        await store.put("collection/1/deletes/a.bin", b"a")
-        await store.delete("collection/1/deletes/a.bin")
-
-    try:
-        asyncio.run(scenario())
-    finally:
-        runtime.close()
-    assert os.listdir(tmp_path / "collection/1/deletes") == []
-
-
 @pytest.mark.parametrize("shared", [False, True])
 def test_a_put_survives_the_removal_of_its_directory(shared: bool) -> None:
     disk, removals = ForgettingDisk(), list[bool]()

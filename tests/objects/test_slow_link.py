@@ -214,12 +214,12 @@ def test_a_log_opens_over_a_slow_link(server: SlowS3) -> None:
         async def confirm() -> None:
             return None
 
-        old = await ObjectLog(runtime, store).open("p", 1, ORIGIN, confirm)
+        old = await ObjectLog(runtime, store, merges_slots=False).open("p", 1, ORIGIN, confirm)
         records = [content(MIB + number) for number in range(12)]
         for record in records:
             await old.append([record])
         server.limit(bytes_per_s=8 * MIB)
-        log = ObjectLog(runtime, store)
+        log = ObjectLog(runtime, store, merges_slots=False)
         await log.open("p", 2, ORIGIN, confirm)
         assert [bytes(record) async for _, record in log.read("p", ORIGIN)] == records
 

@@ -95,7 +95,7 @@ class DistantBucket(MemoryObjectStore):
         return await super().get(key)
 
     def roles(self, context: ProcessContext) -> Roles:
-        return Roles(replace(context, objects=self, log=ObjectLog(context.runtime, self)))
+        return Roles(replace(context, objects=self, log=ObjectLog(context.runtime, self, merges_slots=False)))
 
 
 @pytest.mark.extended

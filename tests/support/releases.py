@@ -14,14 +14,15 @@ from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "src/elanus"
+COMMIT_0_9 = "d60912f3"
 COMMIT_0_8 = "d451c486"
 COMMIT_0_7 = "71afa212"
 COMMIT_0_6 = "bd817552"
 COMMIT_0_5 = "2414ec61"
 COMMIT_0_4 = "0db1b732"
-PREVIOUS_COMMIT = COMMIT_0_8
+PREVIOUS_COMMIT = COMMIT_0_9
 EARLY_COMMITS = ("731654c", "8e3d3cd1", "3d98ea92", "e30d570d", "8e179fa0")
-RELEASE_COMMITS = (*EARLY_COMMITS, COMMIT_0_4, COMMIT_0_5, COMMIT_0_6, COMMIT_0_7, COMMIT_0_8)
+RELEASE_COMMITS = (*EARLY_COMMITS, COMMIT_0_4, COMMIT_0_5, COMMIT_0_6, COMMIT_0_7, COMMIT_0_8, COMMIT_0_9)
 
 
 def previous_release(directory: Path, parent: str = "src", commit: str = PREVIOUS_COMMIT) -> Path:

@@ -52,10 +52,10 @@ class ObjectHarness:
     def __init__(self, runtime: Runtime, store: ObjectStore) -> None:
         self._runtime = runtime
         self._store = store
-        self.log = ObjectLog(runtime, store)
+        self.log = ObjectLog(runtime, store, merges_slots=False)
 
     async def restart(self) -> None:
-        self.log = ObjectLog(self._runtime, self._store)
+        self.log = ObjectLog(self._runtime, self._store, merges_slots=False)
 
 
 class BrokerHarness:

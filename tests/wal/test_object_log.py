@@ -29,7 +29,7 @@ def faulty(trouble: float) -> Connect:
 
     def connect(runtime: Runtime) -> ObjectLog:
         delay_s = (0.003, 0.02, 0.6)[runtime.random.below(3)]
-        return ObjectLog(runtime, FaultyObjectStore(runtime, shared, trouble, delay_s))
+        return ObjectLog(runtime, FaultyObjectStore(runtime, shared, trouble, delay_s), merges_slots=False)
 
     return connect
 
@@ -77,9 +77,9 @@ def scenario(story: Callable[[Runtime, MemoryObjectStore], Awaitable[None]]) -> 
 
 def test_slot_stored_after_fence_is_neither_acknowledged_nor_read() -> None:
     async def story(runtime: Runtime, store: MemoryObjectStore) -> None:
-        old = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
+        old = await ObjectLog(runtime, store, merges_slots=False).open(PCHANNEL, 1, ORIGIN, confirmed)
         await old.append([b"a"])
-        new = ObjectLog(runtime, store)
+        new = ObjectLog(runtime, store, merges_slots=False)
         await new.open(PCHANNEL, 2, ORIGIN, confirmed)
         late = [asyncio.ensure_future(old.append([bytes([number])])) for number in range(5)]
         for response in await asyncio.gather(*late, return_exceptions=True):
@@ -113,10 +113,10 @@ def test_busy_owner_is_eventually_fenced() -> None:
 
     async def main(runtime: Runtime) -> None:
         store = Racing()
-        old = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
+        old = await ObjectLog(runtime, store, merges_slots=False).open(PCHANNEL, 1, ORIGIN, confirmed)
         await old.append([b"first"])
         store.writer = old
-        log = ObjectLog(runtime, store)
+        log = ObjectLog(runtime, store, merges_slots=False)
         writer = await log.open(PCHANNEL, 2, ORIGIN, confirmed)
         assert 3 < store.lost <= (SLOTS_IN_FLIGHT_MAX + 3) * SLOT_STRIDE
         assert len(await everything(log)) == 1 + store.lost - (store.writer is None)
@@ -133,7 +133,7 @@ def test_append_survives_outage_until_its_retry_deadline() -> None:
             async def put(self, key: str, data: object) -> None:
                 raise StorageError("no")
 
-        log = ObjectLog(runtime, store)
+        log = ObjectLog(runtime, store, merges_slots=False)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         store.stopped = True
         flying = [asyncio.ensure_future(writer.append([bytes([number])])) for number in range(10)]
@@ -154,7 +154,7 @@ def test_append_survives_outage_until_its_retry_deadline() -> None:
 
 def test_damaged_or_missing_slot_is_named() -> None:
     async def story(runtime: Runtime, store: MemoryObjectStore) -> None:
-        log = ObjectLog(runtime, store)
+        log = ObjectLog(runtime, store, merges_slots=False)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         for number in range(6):
             await writer.append([bytes([number]) * 100])
@@ -177,10 +177,10 @@ def test_damaged_or_missing_slot_is_named() -> None:
 def test_slots_are_read_concurrently() -> None:
     async def main(runtime: Runtime) -> None:
         shared = MemoryObjectStore()
-        writer = await ObjectLog(runtime, shared).open(PCHANNEL, 1, ORIGIN, confirmed)
+        writer = await ObjectLog(runtime, shared, merges_slots=False).open(PCHANNEL, 1, ORIGIN, confirmed)
         for number in range(2000):
             await writer.append([b"%d" % number])
-        log = ObjectLog(runtime, FaultyObjectStore(runtime, shared, 0.0, delay_s=0.02))
+        log = ObjectLog(runtime, FaultyObjectStore(runtime, shared, 0.0, delay_s=0.02), merges_slots=False)
         start_s = runtime.clock.monotonic_s()
         await log.open(PCHANNEL, 2, ORIGIN, confirmed)
         assert len(await everything(log)) == 2000
@@ -202,12 +202,14 @@ def test_only_fences_and_the_last_slot_with_records_are_kept() -> None:
 def test_follower_can_be_cancelled_during_read_ahead() -> None:
     async def main(runtime: Runtime) -> None:
         shared = MemoryObjectStore()
-        writer = await ObjectLog(runtime, shared).open(PCHANNEL, 1, ORIGIN, confirmed)
+        writer = await ObjectLog(runtime, shared, merges_slots=False).open(PCHANNEL, 1, ORIGIN, confirmed)
         for number in range(300):
             await writer.append([b"%d" % number])
 
         async def follow() -> None:
-            follower = ObjectLog(runtime, FaultyObjectStore(runtime, shared, 0.0, delay_s=1.0)).follow(PCHANNEL, ORIGIN)
+            follower = ObjectLog(
+                runtime, FaultyObjectStore(runtime, shared, 0.0, delay_s=1.0), merges_slots=False
+            ).follow(PCHANNEL, ORIGIN)
             try:
                 while True:
                     await follower.next()
@@ -225,16 +227,16 @@ def test_follower_can_be_cancelled_during_read_ahead() -> None:
 
 def test_follower_overtaken_by_truncation_gets_an_error() -> None:
     async def story(runtime: Runtime, store: MemoryObjectStore) -> None:
-        log = ObjectLog(runtime, store)
+        log = ObjectLog(runtime, store, merges_slots=False)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         for _ in range(10):
             await writer.append([b"x"])
-        follower = ObjectLog(runtime, store).follow(PCHANNEL, ORIGIN)
+        follower = ObjectLog(runtime, store, merges_slots=False).follow(PCHANNEL, ORIGIN)
         await follower.next()
         await log.truncate(PCHANNEL, Position(1, 8, 0))
         await raises(TruncatedError, follower.next())
         await raises(TruncatedError, follower.at_end())
-        fresh = ObjectLog(runtime, store).follow(PCHANNEL, Position(1, 8, 0))
+        fresh = ObjectLog(runtime, store, merges_slots=False).follow(PCHANNEL, Position(1, 8, 0))
         assert (await fresh.next())[0][0] == Position(1, 9, 0)
 
     scenario(story)

@@ -21,18 +21,18 @@ async def confirmed() -> None: ...
 def test_open_accepts_only_a_hole_that_a_crash_can_leave(size_bytes: int, in_flight: int) -> None:
     async def main(runtime: Runtime) -> None:
         store = MemoryObjectStore()
-        writer = await ObjectLog(runtime, store).open("p", 1, ORIGIN, confirmed)
+        writer = await ObjectLog(runtime, store, merges_slots=False).open("p", 1, ORIGIN, confirmed)
         for _ in range(in_flight + 2):
             last = await writer.append([bytes(size_bytes)])
         await store.delete(paths.log_slot("p", 1, 1))
         keys = await store.list("")
         with pytest.raises(CorruptedError, match="is missing"):
-            await ObjectLog(runtime, store).open("p", 2, ORIGIN, confirmed)
+            await ObjectLog(runtime, store, merges_slots=False).open("p", 2, ORIGIN, confirmed)
         assert await store.list("") == keys
         await store.delete(paths.log_slot("p", 1, last.sequence))
-        assert (await ObjectLog(runtime, store).open("p", 3, ORIGIN, confirmed)).end.sequence == 0
+        assert (await ObjectLog(runtime, store, merges_slots=False).open("p", 3, ORIGIN, confirmed)).end.sequence == 0
         await store.delete(paths.log_slot("p", 1, 1))  # now the fence that leads to term 3
         with pytest.raises(CorruptedError, match="is missing"):
-            await ObjectLog(runtime, store).open("p", 4, ORIGIN, confirmed)
+            await ObjectLog(runtime, store, merges_slots=False).open("p", 4, ORIGIN, confirmed)
 
     run(main)

@@ -36,7 +36,7 @@ RUN_BATCHES = 8
 
 
 def merging(runtime: Runtime, store: ObjectStore, run_batches: int = RUN_BATCHES) -> ObjectLog:
-    return ObjectLog(replace(runtime, thresholds=Thresholds(merged_batches=run_batches)), store, may_merge=lambda: True)
+    return ObjectLog(replace(runtime, thresholds=Thresholds(merged_batches=run_batches)), store, merges_slots=True)
 
 
 def record(number: int) -> bytes:
@@ -119,7 +119,7 @@ def test_every_position_above_the_marker_can_be_opened_followed_and_surveyed(mar
             assert (await log.follow(PCHANNEL, after).next())[0][1] == records[sequence + 1]
             chain = await log.survey(PCHANNEL).read(after, lambda _, data, into=surveyed: into.append(bytes(data)))
             assert not chain.fault and surveyed == records[sequence + 1 :]
-            assert await replay(ObjectLog(runtime, store), 2 + sequence, after) == surveyed
+            assert await replay(ObjectLog(runtime, store, merges_slots=False), 2 + sequence, after) == surveyed
 
     scenario(story)
 
@@ -139,7 +139,7 @@ def test_late_fence_does_not_take_the_key_of_a_merged_slot(confirms: bool) -> No
             2,
             lambda verb, key, data: key == paths.log_slot(PCHANNEL, 1, 10) and isinstance(data, bytes),
         )
-        successor = asyncio.ensure_future(replay(ObjectLog(runtime, store), 2))
+        successor = asyncio.ensure_future(replay(ObjectLog(runtime, store, merges_slots=False), 2))
         await runtime.clock.sleep(1)
         await append(runtime, writer, range(10, 40))
         store.resume.set()
@@ -156,12 +156,12 @@ def test_merge_that_stalls_past_a_successors_truncation_does_no_harm(verb: str, 
         store.holds = lambda held, key, _: held == verb and (verb == "delete" or "/merged/" in key)
         await append(runtime, writer, range(30))
         store.holds = lambda *_: False
-        log = ObjectLog(runtime, store)
+        log = ObjectLog(runtime, store, merges_slots=False)
         await append(runtime, await log.open(PCHANNEL, 2, ORIGIN, confirmed), range(30, 33))
         await log.truncate(PCHANNEL, mark)
         store.resume.set()
         await runtime.clock.sleep(1)
-        assert await replay(ObjectLog(runtime, store), 3, mark) == list(
+        assert await replay(ObjectLog(runtime, store, merges_slots=False), 3, mark) == list(
             map(record, range(13 if mark.term == 1 else 32, 33))
         )
         assert len(await merged_names(store)) == (mark.term == 1)
@@ -200,9 +200,11 @@ def test_stale_listing_or_lost_head_hides_no_merged_slot() -> None:
     async def story(runtime: Runtime, store: HoldingStore) -> None:
         await append(runtime, await merging(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed), range(40))
         assert await merged_names(store)
-        assert await replay(ObjectLog(runtime, UnlistedStore(runtime, store, 0.0)), 2) == list(map(record, range(40)))
+        assert await replay(ObjectLog(runtime, UnlistedStore(runtime, store, 0.0), merges_slots=False), 2) == list(
+            map(record, range(40))
+        )
         await store.delete(paths.log_head(PCHANNEL, 1))
-        assert await replay(ObjectLog(runtime, store), 3) == list(map(record, range(40)))
+        assert await replay(ObjectLog(runtime, store, merges_slots=False), 3) == list(map(record, range(40)))
 
     scenario(story)
 
@@ -220,13 +222,13 @@ def test_lost_or_damaged_merged_object_is_never_taken_for_the_end() -> None:
                 await store.put(name, damaged)
             try:
                 records = list[bytes]()
-                survey = ObjectLog(runtime, store).survey(PCHANNEL)
+                survey = ObjectLog(runtime, store, merges_slots=False).survey(PCHANNEL)
                 chain = await survey.read(ORIGIN, lambda _, data, into=records: into.append(bytes(data)))
                 assert chain.fault or records == list(map(record, range(writer.end.sequence + 1)))
             except CorruptedError as error:
                 assert name in error.message
         with pytest.raises(CorruptedError, match="is missing"):
-            await replay(ObjectLog(runtime, store), 2)
+            await replay(ObjectLog(runtime, store, merges_slots=False), 2)
 
     scenario(story)
 
@@ -244,9 +246,9 @@ def test_horizon_advances_unless_slots_are_merged(state: str, monkeypatch: pytes
 
     async def story(runtime: Runtime, store: HoldingStore) -> None:
         store.holds = holds
-        log = ObjectLog(runtime, store) if state == "is off" else merging(runtime, store)
+        log = ObjectLog(runtime, store, merges_slots=False) if state == "is off" else merging(runtime, store)
         await append(runtime, await log.open(PCHANNEL, 1, ORIGIN, confirmed), range(150))
-        successor = ObjectLog(runtime, store)
+        successor = ObjectLog(runtime, store, merges_slots=False)
         assert await replay(successor, 2) == list(map(record, range(150)))
         for owner in (log, successor):
             assert (owner.replay_horizon(PCHANNEL) == ORIGIN) == (state == "merges")
@@ -269,7 +271,7 @@ def test_horizon_counts_the_records_of_concurrent_writers(
         for number in range(150):
             await writer.append([record(number)] * records_per_slot)
             await runtime.clock.sleep(1)  # For the merges.
-        successor = ObjectLog(runtime, store)
+        successor = ObjectLog(runtime, store, merges_slots=False)
         await successor.open(PCHANNEL, 2, ORIGIN, confirmed)
         for owner in (log, successor):
             pinned_slots = writer.end.sequence - owner.replay_horizon(PCHANNEL).sequence
@@ -291,7 +293,7 @@ def test_merged_objects_are_read_concurrently_and_once() -> None:
     async def story(runtime: Runtime, store: HoldingStore) -> None:
         await append(runtime, await merging(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed), range(1000))
         object_count, start_s = len(await store.list("")), runtime.clock.monotonic_s()
-        assert len(await replay(ObjectLog(runtime, SlowStore(runtime, store, 0.0, 0.0)), 2)) == 1000
+        assert len(await replay(ObjectLog(runtime, SlowStore(runtime, store, 0.0, 0.0), merges_slots=False), 2)) == 1000
         round_trips = runtime.clock.monotonic_s() - start_s
         assert len(requested) < object_count + 5 and round_trips < object_count / 10
 
@@ -311,7 +313,7 @@ def test_truncation_reads_no_fence_of_earlier_truncations_and_still_deletes_what
         nonlocal header_reads
         store, start = CountingStore(), ORIGIN
         for term in range(1, 20):
-            log, header_reads = ObjectLog(runtime, store), 0
+            log, header_reads = ObjectLog(runtime, store, merges_slots=False), 0
             if term == 10:
                 start = Position(term, 0, 0)
                 await log.survey(PCHANNEL).cut(None, term)

@@ -117,7 +117,7 @@ def test_compact_record_reads_like_one_written_by_arrow(seed: int) -> None:
     rows = (batch, np.arange(count)) if seed % 5 else (None, None)
     write_id = WriteId("proxy", 1 << 50, 9) if seed % 2 else None
     record = WriteRecord(SHARD, 1 << 60, 2, *rows, keys, 7, write_id)
-    compact = encode_compact(record, with_arrays=True)
+    compact = encode_compact(record)
     assert compact is not None
     assert encode_compact(record) == (None if compact.startswith(ARRAYS_PREFIX) else compact)
     assert comparable(decode_record(compact)) == comparable(decode_record(encode_record(record))) == comparable(record)

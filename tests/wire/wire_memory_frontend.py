@@ -387,15 +387,6 @@ class MemoryFrontend:
             ),
         )
 
-    async def accepts_extra_inputs(self) -> bool:
-        return True
-
-    async def accepts_dynamic_inputs(self) -> bool:
-        return True
-
-    async def applies_prompts(self) -> bool:
-        return True
-
     async def is_cluster(self) -> bool:
         return False
 

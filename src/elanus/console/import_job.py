@@ -44,9 +44,7 @@ class ImportJob:
         self._requests: Iterator[bytes] = iter(())
 
     @wording_errors(_spell_control)
-    def read_file(
-        self, provided: dict[str, Any], schema: bytes | None, accepts_extra_inputs: bool = True
-    ) -> ImportPlan:
+    def read_file(self, provided: dict[str, Any], schema: bytes | None) -> ImportPlan:
         """Check every row. `schema` is that of an existing target. Raises ElanusError if the file is unusable."""
         body = msgspec.convert(provided, FileBody)
         sources = [self._open(body)]
@@ -58,7 +56,7 @@ class ImportJob:
         declared = convert_proposal(body.proposal or {}) if is_declared else None
         table, choices = Table(sources, found), TableChoices(declared=declared, spelling=(body.decimal, body.dates))
         proposed = table.propose(collection_name([body.file_name]), choices)
-        plan = TablePlan(table, proposed, choices, TargetFacts(existing, accepts_extra_inputs))
+        plan = TablePlan(table, proposed, choices, TargetFacts(existing, accepts_extra_inputs=True))
         proposal, checked = plan.proposal, plan.check(lambda _: None)
         self._batches = lambda: fitted_batches(sources, proposal, lambda _: None)
         notes = [*plan.notes, *plan.describe_repeats(is_upsert=plan.replaces_rows)]

@@ -20,7 +20,6 @@ from elanus.functions.providers.models import (
     read_encoding,
 )
 from elanus.model import pooling
-from elanus.model.errors import RequestError
 from elanus.model.schema import FunctionSchema
 from elanus.model.types import FunctionType
 
@@ -66,20 +65,12 @@ async def pin_plugin_revision(
     return msgspec.structs.replace(function, params={**function.params, PLUGIN_REVISION: revision})
 
 
-async def pin_revision(
-    function: FunctionSchema,
-    existing: Sequence[FunctionSchema],
-    models: Models,
-    *,
-    may_record: bool = True,
-    may_extend: bool = True,
-) -> FunctionSchema:
+async def pin_revision(function: FunctionSchema, existing: Sequence[FunctionSchema], models: Models) -> FunctionSchema:
     """Return a function that `uses_custom_model` with its `revision`, a commit or a digest, and its `model.pooling`.
 
     What a function does not name, it keeps of its namesake in `existing`, so that neither repeating a collection's
     creation nor altering a prompt changes the vectors. So does the copy of an earlier release's function, which names
-    its exact revision and nothing more. Without `may_record`, some node would ignore the pooling, and without
-    `may_extend`, a length above the model's own. Raises RequestError.
+    its exact revision and nothing more. Raises RequestError.
     """
     name, params = _model_name(function), lowercase_keys(function.params)
     namesakes = (other for other in existing if other.name == function.name and _model_name(other) == name)
@@ -89,8 +80,6 @@ async def pin_revision(
     was_recorded = pooling.is_recorded(original)
     was_ignored = bool(original) and not was_recorded and _same_encoding(params, original)
     named = Encoding() if was_ignored else read_encoding(params)
-    if named != Encoding() and not may_record:
-        raise RequestError("pooling and max_tokens can be used once the cluster's rolling upgrade is complete")
     kept = read_encoding(original) if was_recorded else Encoding()
     encoding = Encoding(named.pooling or kept.pooling, named.tokens_max or kept.tokens_max)
     revision = params.get(REVISION) or original.get(REVISION, "")
@@ -98,7 +87,7 @@ async def pin_revision(
     if model is None:
         return function
     params[REVISION] = model.revision
-    is_unrecorded = bool(original) or model.revision == revision or not may_record
+    is_unrecorded = bool(original) or model.revision == revision
     if is_unrecorded and encoding == Encoding():
         return msgspec.structs.replace(function, params=params)
 
@@ -112,7 +101,7 @@ async def pin_revision(
     tokens_max = model.encoding.tokens_max
     # Release 0.4.0 lowered a greater length to the model's own. Sending that function again must not change it.
     has_model_length = bool(original) and kept.tokens_max in (0, model.model_tokens_max)
-    if has_model_length or not may_extend:
+    if has_model_length:
         tokens_max = min(tokens_max, model.model_tokens_max)
     params |= {pooling.POOLING: modes, pooling.MAX_TOKENS: str(tokens_max), pooling.SOURCE: source}
     return msgspec.structs.replace(function, params=params)

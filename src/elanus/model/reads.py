@@ -265,16 +265,6 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
         return ids
 
     @property
-    def computes_on_paths(self) -> bool:
-        """Whether the nodes have to aggregate, join group keys or decay by a JSON path."""
-        if self.aggregation is not None:
-            return any(self.aggregation.group_paths) or any(one.path for one in self.aggregation.aggregates)
-        if self.vector is None:
-            return False
-        grouping, chains = self.vector.grouping, (self.vector.segment_chain, self.vector.node_chain)
-        return bool(grouping and grouping.key_paths) or any(chain and chain.paths for chain in chains)
-
-    @property
     def filters(self) -> tuple[str, ...]:
         """All filter expressions, including those of boosts. These reference fields by name."""
         return (self.filter, *(one.filter for one in self._boosts))

@@ -79,7 +79,6 @@ async def open_posix(
     *,
     shared: bool = False,
     headroom_bytes: int = 0,
-    may_prune: Callable[[], bool] = lambda: True,
 ) -> PosixObjectStore:
     """Open the store in the absolute directory `root` and remove leftover temporary files.
 
@@ -89,7 +88,7 @@ async def open_posix(
     Large objects must leave `headroom_bytes` free: a compaction that filled the disk could not write the manifest that
     releases its inputs.
     """
-    store = PosixObjectStore(runtime, root, on_failure, headroom_bytes, may_prune)
+    store = PosixObjectStore(runtime, root, on_failure, headroom_bytes)
     await runtime.compute.run_io(store.prepare, shared)
     return store
 
@@ -138,7 +137,6 @@ class PosixObjectStore:
         root: str,
         on_failure: OnFailure | None = None,
         headroom_bytes: int = 0,
-        may_prune: Callable[[], bool] = lambda: True,
     ) -> None:
         check(is_absolute(root), f"{root!r} is not an absolute path")
         self._runtime = runtime
@@ -154,8 +152,6 @@ class PosixObjectStore:
         self._failure: str | None = None
         self._on_failure = on_failure
         self._headroom_bytes = headroom_bytes
-        self.may_prune = may_prune
-        """Whether every writer copes with a removed directory, which earlier releases do not."""
 
     def prepare(self, shared: bool) -> None:
         """Create the directories and, unless `shared`, remove temporary files left by a crash. Blocking."""
@@ -355,7 +351,7 @@ class PosixObjectStore:
 
     def _prune(self, directory: str) -> None:
         """Remove a directory under `collection/` if it is empty, and then each parent that becomes empty."""
-        while directory.startswith(self._pruned_below) and self.may_prune():
+        while directory.startswith(self._pruned_below):
             self._removing.append(directory)
             try:
                 if not self._files.remove_directory(directory):

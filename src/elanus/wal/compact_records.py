@@ -89,8 +89,8 @@ _decode_lists: Final = msgspec.msgpack.Decoder(list[list[Any]]).decode
 _decode_head: Final = msgspec.msgpack.Decoder(_Head).decode
 
 
-def encode_compact(record: WriteRecord, *, with_arrays: bool = False) -> bytes | None:
-    """Encode a write, or return None if it is large, or has arrays although they are not allowed."""
+def encode_compact(record: WriteRecord) -> bytes | None:
+    """Encode a write, or return None if it is large or has a column that the format cannot hold."""
     batch, keys = record.batch, record.delete_keys
     columns: dict[int, _Column] | None = None
     prefix, partition_ids, packed_keys = PREFIX, b"", None
@@ -100,7 +100,7 @@ def encode_compact(record: WriteRecord, *, with_arrays: bool = False) -> bytes |
         columns, partition_ids = {}, record.partition_ids.astype("<i8", copy=False).tobytes()
         for field_id, column in batch.columns.items():
             if (packed := _pack(column)) is None:
-                if not with_arrays or (packed := _pack_lists(column)) is None:
+                if (packed := _pack_lists(column)) is None:
                     return None
                 prefix = ARRAYS_PREFIX
             columns[field_id] = packed

@@ -175,12 +175,6 @@ async def nothing(frontend: Frontend, request: Any) -> None:
     """Do nothing: the handler of calls with a constant response."""
 
 
-async def connect(frontend: Frontend, request: None) -> tuple[int, bool, bool, bool, bool]:
-    """Return an id for the connection, whether the server is a cluster, and what a new function may have."""
-    return (
-        await frontend.allocate_client_id(),
-        await frontend.is_cluster(),
-        await frontend.accepts_extra_inputs(),
-        await frontend.applies_prompts(),
-        await frontend.accepts_dynamic_inputs(),
-    )
+async def connect(frontend: Frontend, request: None) -> tuple[int, bool]:
+    """Return an id for the connection, and whether the server is a cluster."""
+    return await frontend.allocate_client_id(), await frontend.is_cluster()

@@ -242,7 +242,7 @@ def entry(file: FileRef) -> SegmentEntry:
 async def store_of_a_lost_cluster(runtime: Runtime) -> MemoryObjectStore:
     """Return a store in which term 3 wrote 40 records and truncated the first 20, after the last catalog checkpoint."""
     store = MemoryObjectStore()
-    log = ObjectLog(runtime, store)
+    log = ObjectLog(runtime, store, merges_slots=False)
     writer = await log.open(PCHANNEL, 3, ORIGIN, confirmed)
     shard = vchannel_name(PCHANNEL, 7, 0)
     for number in range(40):
@@ -279,7 +279,12 @@ def test_rebuild_resumes_after_any_interruption() -> None:
             meta.left = left
             try:
                 made = await rebuild_meta(
-                    runtime, meta, store, ObjectLog(runtime, store), output.append, allow_data_loss=True
+                    runtime,
+                    meta,
+                    store,
+                    ObjectLog(runtime, store, merges_slots=False),
+                    output.append,
+                    allow_data_loss=True,
                 )
                 break
             except UnavailableError:
@@ -302,11 +307,11 @@ def test_rebuild_resumes_after_any_interruption() -> None:
         bound = await fetch(meta, TimestampBound, TIMESTAMP_BOUND)
         assert ids is not None and ids.record.value > 99 and bound is not None and bound.record.value > 1040
         # The next owner opens the WAL normally.
-        after_that = ObjectLog(runtime, store)
+        after_that = ObjectLog(runtime, store, merges_slots=False)
         await after_that.open(PCHANNEL, channel.owner.record.term + 1, Position(3, 19, 0), confirmed)
         assert len([one async for one in after_that.read(PCHANNEL, Position(3, 19, 0))]) == 21
         with pytest.raises(TransferError, match="complete"):
-            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), output.append)
+            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store, merges_slots=False), output.append)
 
     run(main)
 
@@ -315,17 +320,17 @@ def test_rebuild_is_rejected_if_cluster_runs_or_store_is_empty() -> None:
     async def main(runtime: Runtime) -> None:
         meta, store = open_memory(runtime), MemoryObjectStore()
         with pytest.raises(TransferError, match="no snapshot"):
-            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), print)
+            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store, merges_slots=False), print)
         store = await store_of_a_lost_cluster(runtime)
         for name in await store.list("collection/"):
             if name.endswith("there") or "bb" in name or "aa" in name:
                 await store.delete(name)
         with pytest.raises(CorruptedError, match="no manifest whose files are all there"):
-            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), print)
+            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store, merges_slots=False), print)
         record = NodeRecord(role="query", node_id=1)
         await meta.transact((), (Put(record.key, encode(record)),))
         with pytest.raises(TransferError, match="running"):
-            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), print)
+            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store, merges_slots=False), print)
 
     run(main)
 
@@ -340,7 +345,12 @@ def test_rebuild_rejects_wrong_wal_url() -> None:
         await store.put(paths.catalog_snapshot(1, "ab"), encode(CatalogCheckpoint(9, values)))
         with pytest.raises(TransferError, match="was on kafka://broker/prod, not on store://"):
             await rebuild_meta(
-                runtime, open_memory(runtime), store, ObjectLog(runtime, store), print, log_url="store://"
+                runtime,
+                open_memory(runtime),
+                store,
+                ObjectLog(runtime, store, merges_slots=False),
+                print,
+                log_url="store://",
             )
 
     run(main)

@@ -12,7 +12,6 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import assign
 from elanus.meta.catalog import run as run_transaction
 from elanus.model.channel import pchannel_name
-from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.coordinator.balance import write_load
 from elanus.nodes.coordinator.balance.channel_count import ChannelCountError, resolve_channel_count
 from elanus.nodes.coordinator.balance.placement import Placement
@@ -24,24 +23,21 @@ from elanus.testing.invariants import check_all
 
 
 @pytest.mark.parametrize(
-    ("stored", "configured", "version", "is_cluster", "expected"),
+    ("stored", "configured", "is_cluster", "expected"),
     [
-        (0, 0, 2, False, 4),
-        (0, 0, 2, True, 16),
-        (0, 0, 1, True, 4),
-        (0, 3, 1, True, 3),
-        (12, 0, 2, True, 12),
-        (4, 8, 2, True, 8),
-        (4, 8, 1, True, 4),
+        (0, 0, False, 4),
+        (0, 0, True, 16),
+        (0, 3, True, 3),
+        (12, 0, True, 12),
+        (4, 8, True, 8),
     ],
 )
-def test_channel_count(stored: int, configured: int, version: int, is_cluster: bool, expected: int) -> None:
+def test_channel_count(stored: int, configured: int, is_cluster: bool, expected: int) -> None:
     async def main(runtime: Runtime) -> None:
         meta = open_memory(runtime)
         for number in range(stored):
             await run_transaction(meta, assign(None, pchannel_name(number), 1)[0])
-        protocol = ClusterProtocol(active=version)
-        assert await resolve_channel_count(meta, protocol, configured, is_cluster=is_cluster) == expected
+        assert await resolve_channel_count(meta, configured, is_cluster=is_cluster) == expected
 
     run(main)
 

@@ -12,7 +12,6 @@ from elanus.meta.records import NodeRecord
 from elanus.model.fitness import DISK, PEER, STORE, CheckResult
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.nodes.cluster.evictions import FORGOTTEN_PERIODS, EvictionKeeper
-from elanus.nodes.cluster.protocol_version import REPORTS_FITNESS
 from elanus.nodes.cluster.verdicts import LAST_NODE, NO_ROOM, NO_WITNESS, TOO_MANY, Reports, judge
 from elanus.nodes.coordinator.balance.copies import LoadedSegment, NodeSegments
 from elanus.nodes.coordinator.balance.eviction_room import has_room
@@ -30,7 +29,7 @@ def passes(kind: str = STORE, peer_id: int = 0) -> CheckResult:
 
 
 def node(node_id: int, *checks: CheckResult, role: str = "query", **fields: Any) -> NodeRecord:
-    return NodeRecord(role=role, node_id=node_id, checks=checks, **{"protocol_version": REPORTS_FITNESS, **fields})
+    return NodeRecord(role=role, node_id=node_id, checks=checks, **fields)
 
 
 def reports_of(*records: NodeRecord) -> Reports:
@@ -49,7 +48,6 @@ def reasons(*records: NodeRecord, objection: str = "") -> dict[int, str]:
         (node(2), NO_WITNESS),
         (node(2, passes(DISK)), NO_WITNESS),
         (node(2, fails(is_failing=False, is_lasting=False)), NO_WITNESS),
-        (node(2, passes(), protocol_version=REPORTS_FITNESS - 1), NO_WITNESS),
         (node(2, passes(), role="data"), LAST_NODE),
         (node(2, passes(), draining=True), LAST_NODE),
         (node(2, passes(), fails(DISK)), LAST_NODE),
@@ -59,11 +57,10 @@ def test_eviction_needs_a_fit_witness_of_the_same_role(other: NodeRecord, reason
     assert reasons(node(1, fails()), other)[1] == reason
 
 
-def test_only_a_lasting_and_present_failure_of_a_judged_node_evicts() -> None:
+def test_only_a_lasting_and_present_failure_evicts() -> None:
     witness = node(2, passes())
     assert reasons(node(1, fails(is_lasting=False)), witness) == {}
     assert reasons(node(1, fails(is_failing=False)), witness) == {1: NO_WITNESS}
-    assert reasons(node(1, fails(), protocol_version=REPORTS_FITNESS - 1), witness) == {}
     assert reasons(node(1, fails()), witness, objection=NO_ROOM) == {1: NO_ROOM}
 
 

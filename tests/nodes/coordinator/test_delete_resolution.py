@@ -10,11 +10,9 @@ from elanus.meta.records import encode
 from elanus.model.requests import CreateCollectionRequest
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Manifest, SegmentEntry
-from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.jobs.compaction import delete_resolution
 from elanus.nodes.coordinator.jobs.compaction.policy import replace_segments
 from elanus.nodes.coordinator.jobs.garbage_collector import SUPERSEDED_S, Collector
-from elanus.nodes.coordinator.jobs.scheduler import UPGRADE_CHECK_S
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import CompactTask
 from elanus.testing.client import FIELDS, Client, rows
@@ -76,22 +74,6 @@ def test_a_segment_is_rewritten_only_for_its_own_rows(segments_max: int, monkeyp
         assert manifest.segments[0].scalars == second.scalars and format_of(manifest) == 1
 
     play(scenario, PURGING, check=check_all)
-
-
-def test_deletes_are_resolved_only_once_the_protocol_version_allows_it() -> None:
-    async def scenario(world: World) -> None:
-        protocol = world.process.leader.context.protocol
-        protocol.active = RESOLVES_DELETES - 1
-        client = await two_segments(world)
-        await delete(client, range(5))
-        await world.sleep(2 * UPGRADE_CHECK_S)
-        manifest = await manifest_of(world)
-        assert len(manifest.deletes) == 1 and format_of(manifest) == 1
-        protocol.active = RESOLVES_DELETES
-        await world.sleep(UPGRADE_CHECK_S + 1)
-        assert [one.row_count for one in (await manifest_of(world)).deletion_vectors] == [5]
-
-    play(scenario, check=check_all)
 
 
 def test_the_output_of_a_running_merge_receives_later_deletes(monkeypatch: pytest.MonkeyPatch) -> None:

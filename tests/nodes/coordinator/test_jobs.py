@@ -379,10 +379,9 @@ def test_the_limit_on_merges_is_one_collections_and_expires(composed: Any, monke
 
         leader = world.process.leader
         record = leader.catalog.collection(CollectionRequest(collection="heavy")).record
-        manifest = leader.placement.shards[record.vchannels[0]].manifest
-        limited = leader.background.merges.policy(record, manifest).segment_bytes_max
+        limited = leader.background.merges.policy(record).segment_bytes_max
         await world.sleep(201)
-        assert limited < leader.background.merges.policy(record, manifest).segment_bytes_max
+        assert limited < leader.background.merges.policy(record).segment_bytes_max
 
     composed(scenario, parts=PoorRoles)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import msgspec
@@ -15,7 +16,6 @@ from elanus.base.process import malloc_tuning
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.system import local_files
 from elanus.index.vectors import Residency, Vectors
-from elanus.nodes.cluster.protocol_version import COLUMN_GRAPHS
 from elanus.nodes.query import residency
 from elanus.nodes.query.residency import ResidencyMonitor
 from elanus.testing.harness.standalone import World, play
@@ -31,6 +31,7 @@ from tests.nodes.query.test_index_files import (
     segment_of,
 )
 from tests.nodes.reads.test_explain import search
+from tests.support import old_formats
 
 pytestmark = pytest.mark.slow
 
@@ -137,16 +138,14 @@ def test_files_that_fit_again_after_a_merge_return_to_memory(page_cache: dict[st
     play(scenario)
 
 
-@pytest.mark.parametrize(
-    ("protocol", "version", "walked"), [(COLUMN_GRAPHS - 1, 2, "sq8"), (COLUMN_GRAPHS, 3, "two bits")]
-)
-def test_the_status_and_explain_say_how_a_file_of_each_protocol_is_searched(
-    protocol: int, version: int, walked: str, page_cache: dict[str, float]
+@pytest.mark.parametrize(("version", "walked"), [(2, "sq8"), (3, "two bits")])
+def test_the_status_and_explain_say_how_a_file_of_each_version_is_searched(
+    version: int, walked: str, page_cache: dict[str, float]
 ) -> None:
     async def scenario(world: World) -> None:
-        world.process.leader.context.protocol.active = protocol
         page_cache["bytes"] = KIB
-        client = await indexed(world)
+        with old_formats.graphs_with_vectors() if version == 2 else nullcontext():
+            client = await indexed(world)
         assert (await segment_of(world, client)).indexes[0].version == version
         assert await nearest(client, 7) == 7
         await world.sleep(5)

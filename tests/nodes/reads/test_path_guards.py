@@ -1,15 +1,10 @@
-"""What guards a read of fields also guards one of JSON paths: the protocol version, row policies and limits."""
+"""Reads of JSON paths in a cluster, and under the row policies and limits that guard a read of fields."""
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
-from elanus.app.server.roles import Roles
-from elanus.model.errors import RequestError
 from elanus.model.requests import BucketLevel, ChainOperation, FunctionChain, QueryRequest
-from elanus.nodes.cluster.protocol_version import COMPUTES_ON_PATHS, ClusterProtocol
 from elanus.search.merging import aggregate
 from elanus.testing.client import Client, python_values, row
 from elanus.testing.harness.cluster import ClusterWorld, play_cluster
@@ -20,8 +15,7 @@ ROWS = [row(key, name=("ada", "bo")[key % 2], day=key % 4) for key in range(12)]
 
 
 @pytest.mark.slow
-def test_a_cluster_offers_paths_once_its_protocol_has_risen() -> None:
-    protocol = ClusterProtocol(oldest=COMPUTES_ON_PATHS - 1, newest=COMPUTES_ON_PATHS - 1)
+def test_a_cluster_computes_on_paths() -> None:
     params = {"function": "exp", "origin": 0, "scale": 1}
     decay = ChainOperation(
         name="map", function="decay", arguments=("day",), outputs=("$score",), function_params=params
@@ -39,16 +33,12 @@ def test_a_cluster_offers_paths_once_its_protocol_has_risen() -> None:
             lambda: client.search([0, 0], aggregation=(BucketLevel(fields=("day",), size=2),)),
             lambda: client.search([0, 0], chains=(FunctionChain(3, (decay,)),)),
         ]
-        for read in reads:
-            with pytest.raises(RequestError, match=f"needs protocol version {COMPUTES_ON_PATHS}"):
-                await read()
         assert len(await client.search([0, 0], params={"group_by_field": "day", "order_by_fields": "day"})) == 4
         assert python_values((await client.query("", ("sum(id)",))).fields[0].column) == [66]
-        protocol.active = COMPUTES_ON_PATHS
         total, *_ = [await read() for read in reads]
         assert python_values(total.fields[0].column) == [b"18"]
 
-    play_cluster(scenario, make=lambda context: Roles(replace(context, protocol=protocol)))
+    play_cluster(scenario)
 
 
 def test_row_policies_and_the_limit_on_groups_apply(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,13 +13,13 @@ from elanus.index.scalars.text_index import invert_texts
 from elanus.model.columns import Column
 from elanus.model.requests import IndexRequest
 from elanus.model.schema import FieldSchema
-from elanus.nodes.cluster.protocol_version import ROW_ADDRESSED_COLUMNS
 from elanus.testing.harness.standalone import Options, World
 from elanus.text.positions import Occurrences
 from elanus.text.token_cache import AnalyzedTextCache
 from tests.nodes.node_calls import run
 from tests.nodes.reads.test_bm25 import ID, TEXT, VALUE, TextClient, check_reply, step
 from tests.nodes.test_documents import read_manifest
+from tests.support import old_formats
 
 pytestmark = pytest.mark.slow
 
@@ -50,10 +50,8 @@ async def check_reads(client: TextClient, texts: dict[int, str]) -> None:
 
 def test_a_segment_of_an_older_format_gains_the_shared_file_at_compaction() -> None:
     async def scenario(world: World) -> None:
-        protocol = world.process.leader.context.protocol
-        protocol.active = ROW_ADDRESSED_COLUMNS - 1
-        client, texts = await fill(world)
-        protocol.active = ROW_ADDRESSED_COLUMNS
+        with old_formats.segments_of_format_1():
+            client, texts = await fill(world)
         assert await list_files(world) == [("SPARSE_INVERTED_INDEX", 2), ("WORDS", 1)]
         await check_reads(client, texts)
         await client.compact()

@@ -21,10 +21,7 @@ from elanus.model.requests import (
 from elanus.model.schema import ANALYZER_FILES, EXTRA_INPUTS, CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, ChangeSchemaRequest, DropField
 from elanus.model.types import DataType, FunctionType
-from elanus.nodes.cluster.protocol_version import DYNAMIC_INPUTS, JOINS_INPUTS, ClusterProtocol
 from elanus.nodes.data.stored_terms import find_stale_fields
-from elanus.nodes.proxy.ddl.collections import CollectionDdl
-from elanus.nodes.proxy.ddl.file_resources import FileResources
 from elanus.testing.client import python_values
 from elanus.testing.harness.standalone import World
 from tests.erasure.test_erasure import erase
@@ -137,44 +134,13 @@ def test_an_embedding_keeps_its_extra_inputs() -> None:
     run(scenario)
 
 
-def test_proxy_and_coordinator_refuse_the_parameter_until_the_protocol_allows_it() -> None:
-    async def scenario(world: World) -> None:
-        runtime, leader = world.process.runtime, world.process.leader
-        services = Services(runtime)
-        behind = ClusterProtocol(active=JOINS_INPUTS - 1)
-        ddl = CollectionDdl(
-            world.process.coordinator, None, services, None, FileResources(runtime, services.events), behind
-        )
-        assert not await ddl.accepts_extra_inputs()
-        with pytest.raises(RequestError, match=f"needs protocol version {JOINS_INPUTS}"):
-            await ddl.create_collection(creation("title"))
-        leader.context.protocol.active = behind.active
-        with pytest.raises(RequestError, match=f"needs protocol version {JOINS_INPUTS}"):
-            await create(world)
-        leader.context.protocol.active = JOINS_INPUTS
-        await create(world)
-
-    run(scenario)
-
-
 def dynamic_creation() -> CreateCollectionRequest:
     request = creation("title,$meta")
     return replace(request, schema=replace(request.schema, enable_dynamic_field=True))
 
 
-def test_the_dynamic_field_is_an_input_only_from_its_protocol_version() -> None:
+def test_a_function_of_the_dynamic_field_raises_the_format_version() -> None:
     async def scenario(world: World) -> None:
-        runtime, leader = world.process.runtime, world.process.leader
-        services, behind = Services(runtime), ClusterProtocol(active=DYNAMIC_INPUTS - 1)
-        files = FileResources(runtime, services.events)
-        ddl = CollectionDdl(world.process.coordinator, None, services, None, files, behind)
-        assert not await ddl.accepts_dynamic_inputs() and await world.proxy.accepts_dynamic_inputs()
-        with pytest.raises(RequestError, match=f"needs protocol version {DYNAMIC_INPUTS}"):
-            await ddl.create_collection(dynamic_creation())
-        leader.context.protocol.active = behind.active
-        with pytest.raises(RequestError, match=f"needs protocol version {DYNAMIC_INPUTS}"):
-            await world.proxy.create_collection(dynamic_creation())
-        leader.context.protocol.active = DYNAMIC_INPUTS
         await world.proxy.create_collection(dynamic_creation())
         await world.restart()
         assert world.process.leader.catalog.collection(COLLECTION).record.format_version == DYNAMIC_INPUTS_VERSION

@@ -1,11 +1,10 @@
-"""The protocol version, format version and warning that go with a function's prompts, in virtual time."""
+"""The format version and warning that go with a function's prompts, in virtual time."""
 
 from __future__ import annotations
 
 import msgspec
 import pytest
 
-from elanus.functions.contract import Services
 from elanus.meta.backup_manifest import (
     BackupManifest,
     CollectionBackupManifest,
@@ -17,9 +16,6 @@ from elanus.model.errors import RequestError
 from elanus.model.requests import ChangeFunctionRequest, CreateCollectionRequest
 from elanus.model.schema import CollectionSchema, FunctionSchema
 from elanus.model.types import FunctionType
-from elanus.nodes.cluster.protocol_version import APPLIES_PROMPTS, ClusterProtocol
-from elanus.nodes.proxy.ddl.collections import CollectionDdl
-from elanus.nodes.proxy.ddl.file_resources import FileResources
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.harness.standalone import World
 from tests.backup.backup_worlds import restore_into_world, take
@@ -27,8 +23,6 @@ from tests.nodes.node_calls import ID, VECTOR, run
 from tests.nodes.reads.test_bm25 import TEXT
 
 pytestmark = pytest.mark.slow
-
-NEEDS_VERSION = f"apply_prompts needs protocol version {APPLIES_PROMPTS}"
 
 
 def embedding(**params: str) -> FunctionSchema:
@@ -41,32 +35,19 @@ def creation(**params: str) -> CreateCollectionRequest:
     return CreateCollectionRequest(schema=schema, properties={"disable_func_runtime_check": "true"})
 
 
-def test_proxy_and_coordinator_refuse_the_parameter_until_the_protocol_allows_it() -> None:
+def test_the_parameter_is_checked_and_can_be_added() -> None:
     async def scenario(world: World) -> None:
-        runtime, protocol = world.process.runtime, world.process.leader.context.protocol
-        services, behind = Services(runtime), ClusterProtocol(active=APPLIES_PROMPTS - 1)
-        files = FileResources(runtime, services.events)
-        ddl = CollectionDdl(world.process.coordinator, None, services, None, files, behind)
-        assert not await ddl.applies_prompts()
-        with pytest.raises(RequestError, match=NEEDS_VERSION):
-            await ddl.create_collection(creation(apply_prompts="true"))
         with pytest.raises(RequestError, match="only supports"):
             await world.proxy.create_collection(creation(apply_prompts="yes"))
 
-        protocol.active = behind.active
-        with pytest.raises(RequestError, match=NEEDS_VERSION):
-            await world.proxy.create_collection(creation(apply_prompts="true"))
         await world.proxy.create_collection(creation())
         alteration = ChangeFunctionRequest(collection="c", name="embed", function=embedding(apply_prompts="1"))
-        with pytest.raises(RequestError, match=NEEDS_VERSION):
-            await world.proxy.change_function(alteration)
-        protocol.active = APPLIES_PROMPTS
         await world.proxy.change_function(alteration)
 
     run(scenario)
 
 
-def test_a_restore_waits_for_the_protocol_version_too() -> None:
+def test_a_collection_with_the_parameter_is_restored() -> None:
     location = MemoryObjectStore()
 
     async def back_up(world: World) -> None:
@@ -74,10 +55,6 @@ def test_a_restore_waits_for_the_protocol_version_too() -> None:
         await take(world, location)
 
     async def restore(world: World) -> None:
-        world.process.leader.context.protocol.active = APPLIES_PROMPTS - 1
-        with pytest.raises(RequestError, match=NEEDS_VERSION):
-            await restore_into_world(world, location)
-        world.process.leader.context.protocol.active = APPLIES_PROMPTS
         await restore_into_world(world, location)
 
     run(back_up)

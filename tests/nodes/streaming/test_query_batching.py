@@ -23,9 +23,6 @@ from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import encode
 from elanus.nodes.protocols.contracts import SegmentRead
 from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, ShardReads, run_read
-from elanus.nodes.protocols.transport import NotOfferedError
-from elanus.nodes.query.node import QueryNode
-from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.query_batching import BatchingCaller
 from elanus.testing.fakes import virtual_time
 from elanus.testing.fakes.network import MemoryTransport
@@ -122,25 +119,6 @@ def test_a_read_takes_one_call_to_each_node(calls: Counter[tuple[str, str]]) -> 
         assert calls == {("streaming 1", "read_shards"): 1, ("query 1", "read_segments"): 1}
 
     play_cluster(scenario, ClusterOptions(pchannel_count=SHARDS, streaming=1, query=1))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("kind", "name"), [(StreamingNode, "read_shards"), (QueryNode, "read_segments")])
-def test_older_nodes_get_unbatched_calls(
-    kind: type, name: str, monkeypatch: pytest.MonkeyPatch, calls: Counter[tuple[str, str]]
-) -> None:
-    async def refuse(*_: Any, **__: Any) -> None:
-        raise NotOfferedError("does not offer this call")
-
-    async def scenario(world: ClusterWorld) -> None:
-        client, _ = await filled(world)
-        calls.clear()
-        assert [key for key, _ in await client.search([2.9, 0.0], 3)] == [2, 4, 1]
-        assert len(await client.ids()) == 237
-        assert sum(count for (_, call), count in calls.items() if call in ("search", "query")) >= 2 * SHARDS
-
-    monkeypatch.setattr(kind, name, refuse)
-    play_cluster(scenario, ClusterOptions(pchannel_count=SHARDS, query=1))
 
 
 # --- batched segment reads ---

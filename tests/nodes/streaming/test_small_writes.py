@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -11,11 +12,11 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.nodes.cluster.protocol_version import COMPACT_ARRAYS, COMPACT_RECORDS
 from elanus.testing.client import FIELDS
 from elanus.testing.harness.standalone import Options, World
 from elanus.wal.compact_records import is_compact
 from tests.nodes.node_calls import Client, row, run
+from tests.support import old_formats
 
 ONE_CHANNEL = Options(pchannel_count=1)
 
@@ -43,19 +44,17 @@ def test_concurrent_writers_share_a_sync_on_the_loop(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("tags", [None, [1, 2]])
-def test_compact_records_wait_for_the_protocol_version(tags: list[int] | None) -> None:
+def test_compact_records_are_replayed_beside_those_in_arrow(tags: list[int] | None) -> None:
     array = FieldSchema(0, "tags", DataType.ARRAY, element_type=DataType.INT64, type_params={"max_capacity": "4"})
-    fields, values, needed = (
-        ((*FIELDS, array), {"tags": tags}, COMPACT_ARRAYS) if tags else (FIELDS, {}, COMPACT_RECORDS)
-    )
+    fields, values = ((*FIELDS, array), {"tags": tags}) if tags else (FIELDS, {})
 
     async def scenario(world: World) -> None:
         client, process = Client(world, fields=fields), world.process
         await client.create()
         found = []
-        for key, version in enumerate((needed - 1, needed)):
-            process.streaming._storage.protocol.active = version
-            await client.insert([row(key, **values)])
+        for key, writing in enumerate((old_formats.arrow_wal_records, nullcontext)):
+            with writing():
+                await client.insert([row(key, **values)])
             (pchannel,) = process.streaming.owned
             found.append([is_compact(data) async for _, data in process.log.read(pchannel, ORIGIN)][-1])
         assert found == [False, True]

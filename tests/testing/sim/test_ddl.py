@@ -18,9 +18,7 @@ from elanus.model.snapshots import CreateSnapshotRequest
 from elanus.model.wal_records import DdlOperation
 from elanus.nodes.coordinator.metadata import ddl
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
-from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.streaming.channel import Channel
-from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.store import ObjectStore
 from elanus.testing.client import Client, row
 from elanus.testing.harness.ddl_workload import DdlWorkload
@@ -36,7 +34,7 @@ COORDINATORS = ("coordinator-1", "coordinator-2")
 
 
 async def rebuild(runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
-    made = await rebuild_meta(runtime, meta, objects, ObjectLog(runtime, objects), lambda _: None)
+    made = await rebuild_meta(runtime, meta, objects, ObjectLog(runtime, objects, merges_slots=False), lambda _: None)
     assert not made.lost, made.lost
 
 
@@ -89,24 +87,6 @@ def test_collection_snapshot_survives_meta_store_loss() -> None:
         (found,) = await cluster.proxy.list_snapshots(CollectionRequest(collection=client.name))
         assert found.name == "kept"
 
-    simulate(scenario)
-
-
-@pytest.mark.slow
-def test_older_streaming_nodes_do_not_block_ddl(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The DDL operations are in the meta store and in the next catalog checkpoint."""
-
-    async def refuse(*_: Any, **__: Any) -> None:
-        raise NotOfferedError("does not offer this call")
-
-    async def scenario(cluster: VirtualCluster) -> None:
-        definer = DdlWorkload(cluster, random.Random(0))
-        for _ in range(50):
-            await definer.act()
-        await definer.check()
-        await cluster.sleep(SNAPSHOT_S)
-
-    monkeypatch.setattr(StreamingNode, "log_definition", refuse)
     simulate(scenario)
 
 

@@ -36,7 +36,7 @@ class Mover:
         """Run the move as an admin command."""
         shape = self._cluster.shape
         positions = {
-            False: LogLocation(OBJECTS, ObjectLog(runtime, objects)),
+            False: LogLocation(OBJECTS, ObjectLog(runtime, objects, merges_slots=False)),
             True: LogLocation(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
         }
         on_broker = shape.log_on_broker
@@ -122,7 +122,7 @@ def test_unfinished_move_can_be_reverted() -> None:
                     raise Interrupted
 
             positions = (
-                LogLocation(OBJECTS, ObjectLog(runtime, objects)),
+                LogLocation(OBJECTS, ObjectLog(runtime, objects, merges_slots=False)),
                 LogLocation(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
             )
             await move_channels(runtime, meta, objects, positions[::-1] if back else positions, print_line)

@@ -31,7 +31,11 @@ def test_no_row_is_lost_with_the_metadata(seed: int, on_broker: bool) -> None:
         shape = cluster.shape
 
         async def command(runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
-            log = shape.broker.log(shape.hosts["streaming-1"], runtime) if on_broker else ObjectLog(runtime, objects)
+            log = (
+                shape.broker.log(shape.hosts["streaming-1"], runtime)
+                if on_broker
+                else ObjectLog(runtime, objects, merges_slots=False)
+            )
             await rebuild_meta(runtime, meta, objects, log, lambda _: None)
 
         client, expected = Client(cluster), dict[int, int]()

@@ -88,7 +88,7 @@ def check_replica(primary: Primary, keys: set[str]) -> RebuildReport:
     reports = []
 
     async def rebuild(runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
-        log = ObjectLog(runtime, objects)
+        log = ObjectLog(runtime, objects, merges_slots=False)
         try:
             reports.append(await rebuild_meta(runtime, meta, objects, log, print))
             assert all(None not in points for points in reports[0].recovery_points.values())

@@ -12,7 +12,6 @@ from elanus.model.channel import pchannel_of
 from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.replication import TailRecords
-from elanus.nodes.streaming import node as streaming_node
 from elanus.nodes.streaming import wal_tail
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.replication import ReplicationService
@@ -132,14 +131,10 @@ def test_strong_read_does_not_wait_for_an_unacknowledged_write() -> None:
     simulate(scenario)
 
 
-async def strong_reads_never_go_back(cluster: VirtualCluster, *, is_older_follower: bool = False) -> None:
+async def strong_reads_never_go_back(cluster: VirtualCluster) -> None:
     """The follower finds a record in the WAL that the owner has not applied yet."""
     client = await replicated(cluster)
     first = owner(cluster)
-    if is_older_follower:
-        cluster.shape.processes[first]._context.protocol.active = 1
-        for owned in streaming(cluster, other(first))._channels.values():
-            owned.channel.confirmed = None
     slow_acknowledgements(cluster, first)
     cluster.cut(first, other(first))
     writing = asyncio.ensure_future(client.insert(rows([20])))
@@ -147,10 +142,6 @@ async def strong_reads_never_go_back(cluster: VirtualCluster, *, is_older_follow
     at_follower = await strong_count_at(cluster, other(first))
     assert at_follower in (None, await strong_count_at(cluster, first)), "went back"
     await writing
-
-
-async def strong_reads_never_go_back_beside_an_older_follower(cluster: VirtualCluster) -> None:
-    await strong_reads_never_go_back(cluster, is_older_follower=True)
 
 
 async def follower_that_was_cut_off_misses_nothing(cluster: VirtualCluster) -> None:
@@ -202,11 +193,6 @@ RULES = {
     "follower-ahead-of-its-owner": (
         strong_reads_never_go_back,
         (Channel, "check_confirmed", lambda _: None),
-        "went back",
-    ),
-    "owner-ignores-older-followers": (
-        strong_reads_never_go_back_beside_an_older_follower,
-        (streaming_node, "CONFIRMING_FOLLOWERS", 1),
         "went back",
     ),
 }

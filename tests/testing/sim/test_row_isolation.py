@@ -73,7 +73,7 @@ def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.extended
 def test_policies_and_tags_survive_the_loss_of_the_metadata() -> None:
     async def rebuild(runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
-        await rebuild_meta(runtime, meta, objects, ObjectLog(runtime, objects), lambda _: None)
+        await rebuild_meta(runtime, meta, objects, ObjectLog(runtime, objects, merges_slots=False), lambda _: None)
 
     async def scenario(cluster: VirtualCluster) -> None:
         client, text = Client(cluster), "value == $current_principal_tags['value']"

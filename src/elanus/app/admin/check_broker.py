@@ -32,7 +32,7 @@ async def check_broker_wal(
 
     @cache
     def connect(url: str) -> SharedLog:
-        return open_log(store.runtime, url, store.objects, environment)
+        return open_log(store.runtime, url, store.objects, environment, merges_slots=False)
 
     problems = []
     try:

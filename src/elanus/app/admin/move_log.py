@@ -101,7 +101,8 @@ async def move_log(
     try:
         objects = await open_objects(host.runtime, cluster.store, environment)
         source, target = (
-            LogLocation(url, open_log(host.runtime, url, objects, environment)) for url in (cluster.wal, target_url)
+            LogLocation(url, open_log(host.runtime, url, objects, environment, merges_slots=False))
+            for url in (cluster.wal, target_url)
         )
         meta = await open_meta(host.runtime, cluster.meta, environment)
         try:

@@ -58,7 +58,7 @@ async def _move(
     lock = lock_directory(directory)
     try:
         objects = await open_objects(host.runtime, cluster.store, environment)
-        log = open_log(host.runtime, cluster.wal, objects, environment)
+        log = open_log(host.runtime, cluster.wal, objects, environment, merges_slots=False)
         meta = await open_meta(host.runtime, cluster.meta, environment)
         shared = Stores(cluster.store, meta, objects, log, cluster.wal)
         local = await _local(host, directory, lock)

@@ -90,7 +90,7 @@ async def rebuild(
         objects = await open_objects(host.runtime, cluster.store, environment)
         meta = await open_meta(host.runtime, cluster.meta, environment)
         try:
-            log = open_log(host.runtime, cluster.wal, objects, environment)
+            log = open_log(host.runtime, cluster.wal, objects, environment, merges_slots=False)
             return await rebuild_meta(
                 host.runtime, meta, objects, log, print_line, log_url=cluster.wal, allow_data_loss=allow_data_loss
             )

@@ -67,7 +67,7 @@ async def _check_wal(runtime: Runtime, bucket: ObjectStore, meta: MetaStore) -> 
     for pchannel in await channel_names(meta):
         channel = await fetch_channel(meta, pchannel)
         assert channel is not None
-        survey = ObjectLog(runtime, bucket).survey(pchannel)
+        survey = ObjectLog(runtime, bucket, merges_slots=False).survey(pchannel)
         try:
             fault = (await survey.read(channel.replay_from.record.position, lambda *_: None)).fault
         except CorruptedError as error:
@@ -104,7 +104,9 @@ async def _recover_copy(runtime: Runtime, bucket: ObjectStore) -> Backups | None
     items = await meta.range("")
     await settle_cluster_id(runtime, meta, objects, meta_name="the metadata in the bucket")
     settings = Settings(storage=StorageSettings(read_only=True, scrub_interval_s=0))
-    context = ProcessContext(runtime, meta, objects, ObjectLog(runtime, objects), QUIET, settings, lambda: NO_LIMIT)
+    context = ProcessContext(
+        runtime, meta, objects, ObjectLog(runtime, objects, merges_slots=False), QUIET, settings, lambda: NO_LIMIT
+    )
     store = StandaloneRoles(Roles(context), query_count=0)  # A query node would download the loaded collections.
     try:
         await store.start()

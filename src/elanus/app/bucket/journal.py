@@ -156,7 +156,7 @@ async def open_metadata(
     """Fence the previous server's journal, and replay it. Raises CorruptedError, naming the object."""
     checkpoint = await _read_checkpoint(bucket, await _find_checkpoint(bucket))
     state = State(checkpoint.items, checkpoint.revision)
-    log = ObjectLog(runtime, bucket, put_within_s=math.inf)
+    log = ObjectLog(runtime, bucket, put_within_s=math.inf, merges_slots=False)
     writer = await log.open(METADATA_CHANNEL, claim.term, checkpoint.position, claim.confirm)
     async for position, data in log.read(METADATA_CHANNEL, checkpoint.position):
         _apply_record(state, position, data)
@@ -192,7 +192,7 @@ async def _read_state(runtime: Runtime, bucket: ObjectStore, checkpoint_key: str
     """Return the state, and why the journal must have been longer; an empty string if it is whole."""
     checkpoint = await _read_checkpoint(bucket, checkpoint_key)
     state = State(checkpoint.items, checkpoint.revision)
-    survey = ObjectLog(runtime, bucket).survey(METADATA_CHANNEL)
+    survey = ObjectLog(runtime, bucket, merges_slots=False).survey(METADATA_CHANNEL)
     extent = await survey.read(checkpoint.position, lambda position, data: _apply_record(state, position, data))
     return state, extent.fault
 

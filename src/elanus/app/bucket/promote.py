@@ -52,7 +52,13 @@ async def promote_bucket(settings: Settings, environment: Mapping[str, str], pri
         objects = await open_objects(runtime, cluster.store, environment)
         meta = await open_meta(runtime, cluster.meta, environment)
         stack.push_async_callback(meta.close)
-        target = Stores(cluster.store, meta, objects, open_log(runtime, cluster.wal, objects, environment), cluster.wal)
+        target = Stores(
+            cluster.store,
+            meta,
+            objects,
+            open_log(runtime, cluster.wal, objects, environment, merges_slots=False),
+            cluster.wal,
+        )
         is_in_place = url.rstrip("/") == cluster.store.rstrip("/")
 
         source_meta = await load_metadata(runtime, bucket)

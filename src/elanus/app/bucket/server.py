@@ -44,7 +44,6 @@ from elanus.base.runtime.interfaces import Files, Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.access import fetch_policy
 from elanus.meta.store import MetaStore
-from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
 from elanus.nodes.protocols.spill import collect_expired
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
@@ -181,7 +180,7 @@ async def _check_against_metadata(runtime: Runtime, bucket: ObjectStore, setting
     except UnavailableError:  # Its server is too busy for a copy. The start makes the same checks.
         return
     if meta is not None:
-        await resolve_channel_count(meta, ClusterProtocol(), settings.log.pchannel_count, is_cluster=False)
+        await resolve_channel_count(meta, settings.log.pchannel_count, is_cluster=False)
     if needs_password:
         await _check_future_password(meta, settings)
 

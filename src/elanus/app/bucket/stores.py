@@ -92,7 +92,7 @@ async def take_over(
         raise
     schedule = LoopSchedule(every_s=CLAIM_CHECK_S, retry_s_max=CLAIM_CHECK_S)
     Loop(runtime, "ownership of the bucket", claim.confirm, schedule, events).start()
-    log = ObjectLog(runtime, bucket, may_merge=lambda: True, events=events)
+    log = ObjectLog(runtime, bucket, merges_slots=True, events=events)
     return BucketStores(claim, meta, FencedObjects(bucket, claim), log)
 
 

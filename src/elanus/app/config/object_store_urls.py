@@ -10,7 +10,7 @@ AZURE_STORAGE_* for az, and GOOGLE_* for gs.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
@@ -51,14 +51,13 @@ async def open_objects(
     url: str,
     environment: Mapping[str, str],
     *,
-    may_prune: Callable[[], bool] = lambda: True,
     needs_deletes: bool = True,
 ) -> ObjectStore:
     """Open and probe the object store at a URL. Raises StoreUrlError, StorageError or UnsafeStoreError."""
     parts = split_url(url)
     store: ObjectStore
     if parts.scheme == "file":
-        store = await open_posix(runtime, path_of(parts), shared=True, may_prune=may_prune)
+        store = await open_posix(runtime, path_of(parts), shared=True)
     elif parts.scheme in ("s3", *_ENDPOINTS):
         store = await open_remote(runtime, await remote_location(runtime, url, environment))
     else:

@@ -15,7 +15,7 @@ security.protocol (`wal.mq.kafka`). Pulsar: the properties of its `client.conf` 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from urllib.parse import SplitResult, unquote
 
 from elanus.app.config.object_store_urls import StoreUrlError, path_of, split_url
@@ -68,18 +68,18 @@ def open_log(
     objects: ObjectStore,
     environment: Mapping[str, str] = os.environ,
     *,
-    may_merge: Callable[[], bool] = lambda: False,
+    merges_slots: bool,
     events: Events = QUIET,
     backlog_bytes: int = GIB,
 ) -> SharedLog:
     """Create the WAL for a URL; `objects` must have been probed. Raises StoreUrlError or StoreRefusesError.
 
-    No broker is contacted until the first pchannel is opened. `may_merge` and `events` are for `ObjectLog`, and
+    No broker is contacted until the first pchannel is opened. `merges_slots` and `events` are for `ObjectLog`, and
     `backlog_bytes` is for `PulsarBroker`.
     """
     parts = split_url(url)
     if parts.scheme == "store":
-        return ObjectLog(runtime, objects, may_merge=may_merge, events=events)
+        return ObjectLog(runtime, objects, merges_slots=merges_slots, events=events)
     if parts.scheme == "kafka":
         return BrokerLog(runtime, KafkaBroker(runtime, kafka_location(url, environment)))
     if parts.scheme in PULSAR_SCHEMES:

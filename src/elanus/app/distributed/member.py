@@ -97,9 +97,7 @@ class ClusterProcess:
             roles.context.runtime.tasks.spawn(process._stay_agreed(), name="agreement on access")
         if role_name == "coordinator":  # A standby would otherwise fail only when it is needed.
             context = roles.context
-            await resolve_channel_count(
-                context.meta, context.protocol, context.settings.log.pchannel_count, is_cluster=True
-            )
+            await resolve_channel_count(context.meta, context.settings.log.pchannel_count, is_cluster=True)
         process.node_id = await allocate_node_id(process._context.runtime, process._context.meta)
         process.address = await transport.serve({**process._offered(), ProcessMonitoring: roles.monitor})
         await process._announce()
@@ -179,7 +177,7 @@ class ClusterProcess:
             record = self.membership.peers.records.get(node_id)
             return None if record is None else self._transport.connect(record.address, Replication)
 
-        return ReplicationPeers(connect, self._context.protocol)
+        return connect
 
     def _is_remote(self, node_id: int) -> bool:
         records = self.membership.peers.records
@@ -206,7 +204,7 @@ class ClusterProcess:
         cluster = self._context.settings.cluster
         retry_timeout_s = cluster.patience_s or cluster.lease_s + TAKE_OVER_S_MAX
         self.proxy = self._roles.proxy(
-            self._active(retry_timeout_s), peers.streaming, retry_timeout_s, self._is_remote, self._context.protocol
+            self._active(retry_timeout_s), peers.streaming, retry_timeout_s, self._is_remote, is_in_cluster=True
         )
         return {ProxyCache: self.proxy}
 
@@ -246,7 +244,7 @@ class ClusterProcess:
         """Check appends. A witness tries every channel, or a topic that fails for all would evict its owner."""
         count = 0
         if checks.is_suspect(Check(BROKER_WRITES)):
-            count = await resolve_channel_count(self._context.meta, self._context.protocol, 0, is_cluster=True)
+            count = await resolve_channel_count(self._context.meta, 0, is_cluster=True)
         await log.check_appends(map(pchannel_name, range(count)))
 
     async def _start_fitness(self, registration: Registration) -> None:

@@ -154,7 +154,7 @@ class Node:
             host.runtime,
             cluster.wal,
             objects,
-            may_merge=lambda: True,
+            merges_slots=True,
             events=host.events,
             backlog_bytes=settings.log.bytes_max,
         )

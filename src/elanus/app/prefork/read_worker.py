@@ -66,7 +66,7 @@ class ReadWorkerRoles:
         self._reports = ReadReports(roles.context.runtime, self._primary, name, streaming.take_used_shards)
         owner = transport.connect(address, Streaming)
         nearest = cast("Streaming", LocalFirstReads(streaming, owner, self._reports.note_forwarded))
-        self.proxy: Proxy = roles.proxy(coordinator, {OWNER_ID: nearest})
+        self.proxy: Proxy = roles.proxy(coordinator, {OWNER_ID: nearest}, is_in_cluster=False)
         self.node_id = 0
 
     async def join(self) -> None:

@@ -222,7 +222,6 @@ class Roles:
             context.free_bytes,
             self._crash_journal("streaming"),
             context.storage_conditions,
-            context.protocol,
         )
         limits = StreamingLimits(
             growing_bytes_max=settings.segment.flush_bytes_max,
@@ -290,7 +289,8 @@ class Roles:
         streaming: Mapping[int, Streaming],
         retry_timeout_s: float = RETRY_DEADLINE_S,
         is_remote: IsRemote = no_zones,
-        protocol: ClusterProtocol | None = None,
+        *,
+        is_in_cluster: bool,
     ) -> Proxy:
         """Create a proxy that retries calls to unavailable shards for `retry_timeout_s`."""
         context, monitoring = self.context, self.context.settings.monitoring
@@ -306,9 +306,10 @@ class Roles:
             monitor=self.monitor,
             recall_sampling=RecallSampling(monitoring.recall_sample_ratio, monitoring.recall_time_share),
             is_remote=is_remote,
-            protocol=protocol,
+            protocol=context.protocol,
+            is_in_cluster=is_in_cluster,
             checks_plans=context.checks_plans,
-            keeps_stale_policy=protocol is not None and context.settings.access.keep_stale_policy,
+            keeps_stale_policy=is_in_cluster and context.settings.access.keep_stale_policy,
             take_tokens=context.take_tokens,
         )
 
@@ -396,7 +397,7 @@ class Roles:
         coordinator = self.coordinator(peers, adopts=False)
         known_coordinator = sole_coordinator(self.context.runtime.clock, boundary(coordinator, Coordinator))
         streaming.connect(known_coordinator, known_query)
-        proxy = self.proxy(known_coordinator, known_streaming)
+        proxy = self.proxy(known_coordinator, known_streaming, is_in_cluster=False)
         known_proxies[node_id] = boundary(proxy, ProxyCache)
         return AllRoles(streaming, query, data, coordinator, proxy, known_coordinator, self.set_unattended)
 

@@ -88,10 +88,7 @@ class Tasks(Protocol):
 
 
 class Compute(Protocol):
-    """Thread pools for work that would block the event loop for more than about a millisecond.
-
-    The methods with a body are optional in a subclass, whose other pools then do their work.
-    """
+    """Thread pools for work that would block the event loop for more than about a millisecond."""
 
     async def run[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run on a serving thread: at most one per core, one OpenMP thread each."""
@@ -106,11 +103,11 @@ class Compute(Protocol):
 
     async def run_build[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Like `run_background`, for a function whose steps each choose their priority (`run_long_step`)."""
-        return await self.run_background(function, *arguments)
+        ...
 
     async def run_low_priority[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run work that no search waits for (recall samples) on a thread that yields to all others."""
-        return await self.run_background(function, *arguments)
+        ...
 
     async def run_aside[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run on a single dedicated thread, so that a flood of short jobs (password hashing) delays only itself."""
@@ -122,7 +119,7 @@ class Compute(Protocol):
 
     async def run_long_io[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Run a disk call that may take seconds on one of a few other threads, so that the WAL never waits for it."""
-        return await self.run_io(function, *arguments)
+        ...
 
 
 class AppendFile(Protocol):

@@ -24,7 +24,7 @@ from elanus.model.fitness import PEER, Check, Verdict
 from elanus.nodes.cluster.evictions import EvictionKeeper, find_newest
 from elanus.nodes.cluster.membership import Membership, Registration
 from elanus.nodes.cluster.self_checks import RECHECK_S, SelfChecks
-from elanus.nodes.cluster.verdicts import NOT_DECIDED, Reports, is_judged, judge, list_suspects
+from elanus.nodes.cluster.verdicts import NOT_DECIDED, Reports, judge, list_suspects
 
 CALLED_ROLES: Final[Mapping[str, Sequence[str]]] = {
     "proxy": ("coordinator", "streaming"),
@@ -113,11 +113,7 @@ class Fitness:
     def _follow_peers(self, role: str) -> None:
         """Check exactly the nodes that this role calls."""
         peers, checks = self._membership.peers, self._checks
-        callee_ids = {
-            record.node_id
-            for record in peers.records.values()
-            if record.role in CALLED_ROLES.get(role, ()) and is_judged(record)
-        }
+        callee_ids = {record.node_id for record in peers.records.values() if record.role in CALLED_ROLES.get(role, ())}
         checked_ids = {check.peer_id for check in checks.checks if check.kind == PEER}
         for node_id in sorted(checked_ids - callee_ids):
             checks.remove(Check(PEER, node_id))

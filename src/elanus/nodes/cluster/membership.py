@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Set
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
@@ -34,7 +33,7 @@ from elanus.model.fitness import CheckResult, Evictions
 from elanus.nodes.cluster.protocol_version import ClusterProtocol, admission
 from elanus.nodes.protocols.contracts import Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
-from elanus.nodes.protocols.transport import NotOfferedError, ProcessGoneError, Transport
+from elanus.nodes.protocols.transport import ProcessGoneError, Transport
 
 LEASE_S: Final = 15.0
 RETRY_S: Final = 0.5
@@ -189,8 +188,7 @@ class Membership:
         if (monitor := self._monitors.get(node_id)) is None:
             return
         try:
-            with suppress(NotOfferedError):  # The node runs an older release.
-                await self._runtime.tasks.timeout(PORT_PROBE_S, monitor.ping())
+            await self._runtime.tasks.timeout(PORT_PROBE_S, monitor.ping())
         except ProcessGoneError as error:
             if node_id in self._records and node_id not in self.refusing_ids:
                 events.warning("node.gone", role=record.role, node=node_id, error=error.message)

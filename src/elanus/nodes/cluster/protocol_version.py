@@ -30,48 +30,14 @@ from elanus.meta.catalog import create_or_replace, fetch, fetch_all, replace, ru
 from elanus.meta.records import NODES, PROTOCOL_VERSION, NodeRecord, ProtocolVersion, encode
 from elanus.meta.store import MetaStore, Put, Transaction, has_value
 from elanus.model.errors import RequestError
-from elanus.model.segment import ROW_ADDRESSED_FORMAT
 
-OLDEST_VERSION: Final = 8
+OLDEST_VERSION: Final = 9
 """The newest version of the previous release. Version 0 is that of the releases that state none."""
-NEWEST_VERSION: Final = 9
+NEWEST_VERSION: Final = 10
 """Raise it in a release that adds a call or format for which the previous release has no fallback."""
 
-# Delete a gate with its other branch once `OLDEST_VERSION` has reached it. Those below stay because released
-# signatures select that branch, or because tests write the formats of earlier releases through it.
-RESOLVES_DELETES: Final = 2
-"""From this version, delete files are resolved into deletion vectors."""
-STORED_CHANNEL_COUNT: Final = 2
-"""From this version, every coordinator serves all channels of the store, so their number may rise."""
-CONFIRMING_FOLLOWERS: Final = 2
-"""From this version, no follower of a WAL in an object store shows a Strong read what the owner has not applied."""
-COMPACT_RECORDS: Final = 2
-"""From this version, a write of a few rows is logged in the format of `wal.compact_records`."""
-ROW_ADDRESSED_COLUMNS: Final = 3
-"""From this version, wide strings, JSON and full-text indexes are written in segment format 4."""
-COMPACT_ARRAYS: Final = 4
-"""From this version, a write of a few rows is logged in the compact format even if it has arrays."""
-DRAWS_SHORT_KEYS: Final = 5
-"""From this version, every coordinator has the counter of short automatic keys, and every proxy obeys its floor."""
-COLUMN_GRAPHS: Final = 6
-"""From this version, a graph holds only links and codes for every dense type and with nulls, in format version 7."""
-COMPUTES_ON_PATHS: Final = 6
-"""From this version, every node obeys the JSON paths in a read's groups, aggregates and function chains."""
-JOINS_INPUTS: Final = 7
-"""From this version, every node obeys a function's `extra_input_fields`, and reads its record in format version 8."""
-RECORDS_TRUNCATIONS: Final = 7
-"""From this version, every owner records a truncation of a WAL on a broker, so any other cut is a loss."""
-APPLIES_PROMPTS: Final = 8
-"""From this version, every node obeys a function's `apply_prompts`, and reads its record in format version 9."""
-SIGN_CODES: Final = 8
-"""From this version, the default index of a vector array holds 1-bit codes instead of a graph, in format version 9."""
-JOINS_SEGMENTS: Final = 9
-"""From this version, every node can stop a long merge, and walks the graph of a joined segment further."""
-DYNAMIC_INPUTS: Final = 9
-"""From this version, every node obeys a BM25 function that reads the dynamic field, and reads its record in format
-version 10."""
-REPORTS_FITNESS: Final = 5
-"""A node that supports this version publishes the results of its checks, whatever version is active."""
+# A gate is a constant here that names the first version with a feature. Delete it with its other branch once
+# `OLDEST_VERSION` has reached it.
 
 
 class IncompatibleReleaseError(ElanusError):
@@ -88,11 +54,6 @@ class ClusterProtocol:
     oldest: int = OLDEST_VERSION
     newest: int = NEWEST_VERSION
     active: int = NEWEST_VERSION
-
-    @property
-    def segment_format(self) -> int:
-        """The newest format in which a segment may be written."""
-        return ROW_ADDRESSED_FORMAT if self.active >= ROW_ADDRESSED_COLUMNS else 1
 
     def require(self, version: int, feature: str) -> None:
         """Raise RequestError while a node that does not know `feature` may join the cluster."""

@@ -8,8 +8,6 @@ link between two nodes. It is also *evicted*, and so loses its work, if all of t
 2. Another node of its role is fit, and not draining. A topic that fails for all does not count against it.
 3. At most a third of the role, or one node, is then evicted.
 4. Its work fits on the others.
-
-A node of a release without checks is neither judged nor a witness.
 """
 
 from __future__ import annotations
@@ -22,7 +20,6 @@ from msgspec.structs import replace
 
 from elanus.meta.records import NodeRecord
 from elanus.model.fitness import BROKER, BROKER_WRITES, DISK, PEER, STORE, STORE_WRITES, Check, CheckResult, Verdict
-from elanus.nodes.cluster.protocol_version import REPORTS_FITNESS
 
 NO_WITNESS: Final = "no other node of its role is known to pass the same check"
 LAST_NODE: Final = "no other node of its role is fit to take over"
@@ -80,11 +77,6 @@ class Reports:
             for result in record.checks
             if result.kind == PEER and not result.passes and result.peer_id in self.records
         ]
-
-
-def is_judged(record: NodeRecord) -> bool:
-    """Return whether the node's release runs checks."""
-    return record.protocol_version >= REPORTS_FITNESS
 
 
 def judge(reports: Reports, objection: Objection) -> list[Verdict]:
@@ -163,7 +155,7 @@ def judge_alone(node_id: int, results: Iterable[CheckResult]) -> tuple[Verdict, 
 # --- a node's own checks --------------------------------------------------------------------------------------------
 def _blame_own_failures(reports: Reports) -> dict[int, Verdict]:
     unfit = {}
-    for record in filter(is_judged, reports.list_serving()):
+    for record in reports.list_serving():
         lasting = [result for result in record.checks if result.is_lasting and result.kind != PEER]
         if not lasting:
             continue
@@ -192,7 +184,7 @@ def _describe_own_failure(node_id: int, role: str, result: CheckResult, kept_bec
 
 def _list_witnesses(reports: Reports, record: NodeRecord, blamed_ids: Collection[int]) -> list[NodeRecord]:
     others = (other for other in reports.list_serving(record.role) if other.unit != record.unit)
-    return [other for other in others if is_judged(other) and other.node_id not in blamed_ids]
+    return [other for other in others if other.node_id not in blamed_ids]
 
 
 def _passes(record: NodeRecord, check: Check) -> bool:
@@ -211,8 +203,8 @@ def _blame_links(reports: Reports, unfit_ids: Collection[int]) -> dict[int, Verd
     Results arrive at different times, and the first must not decide. So links count whose failure is not yet lasting,
     and a witness that has not reported yet is waited for.
     """
-    judged_ids = {record.node_id for record in filter(is_judged, reports.list_serving())}
-    links = [link for link in reports.list_links() if judged_ids.issuperset(link.ends)]
+    serving_ids = {record.node_id for record in reports.list_serving()}
+    links = [link for link in reports.list_links() if serving_ids.issuperset(link.ends)]
     unfit: dict[int, Verdict] = {}
     while lasting := [link for link in links if link.result.is_lasting]:
         suspect_ids = {node_id for link in lasting for node_id in link.ends}

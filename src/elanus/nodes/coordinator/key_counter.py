@@ -13,11 +13,10 @@ from typing import Final
 
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import create_or_replace, fetch, run
-from elanus.meta.records import KEY_BOUND, Collection, KeyBound
+from elanus.meta.records import KEY_BOUND, KeyBound
 from elanus.meta.store import Compare, MetaStore
 from elanus.model.automatic_keys import KEYS_END, KEYS_PER_MS, YEAR_MS, key_at_time
 from elanus.model.errors import RequestError
-from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Range
 
 RESERVED_AHEAD: Final = 1 << 24
@@ -26,11 +25,6 @@ START_SPREAD_MS: Final = 12 * 3600 * 1000
 """A new counter starts at a random time within this much of the past, so that two stores' keys are far apart."""
 SPREAD_AHEAD_MS_MAX: Final = 30 * 24 * 3600 * 1000
 """A move past a key that is further ahead of the clock is short, or many moves would take the counter a year ahead."""
-
-
-def draws_short_keys(collection: Collection, protocol: ClusterProtocol) -> bool:
-    """Return whether the collection's keys come from the counter. One that is restored during an upgrade must wait."""
-    return collection.has_short_keys and protocol.active >= DRAWS_SHORT_KEYS
 
 
 class KeyCounter:

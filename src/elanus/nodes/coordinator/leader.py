@@ -226,13 +226,7 @@ class Leader:
     async def prepare(self) -> None:
         """Load the stored state. Read-only calls can be served afterwards."""
         context, limits = self.context, self._limits
-        count = await resolve_channel_count(
-            context.meta, context.protocol, limits.pchannel_count, is_cluster=limits.adopts
-        )
-        if count < limits.pchannel_count:
-            context.events.warning(
-                "channels.not_added", channels=count, reason="the protocol version has not risen yet"
-            )
+        count = await resolve_channel_count(context.meta, limits.pchannel_count, is_cluster=limits.adopts)
         self.channels.add(tuple(map(pchannel_name, range(count))))
         await self.catalog.refresh()
         await self._ensure_default_database()

@@ -769,9 +769,9 @@ class BuildTask(msgspec.Struct, frozen=True, kw_only=True):
     token: str
     inputs: tuple[SegmentEntry, ...] = ()
     allows_column_graph: bool = False
-    """Whether every node can read the files of `index.graphs.column_graph`."""
+    """Always sent as true: a data node of 0.9.0 would otherwise not write the files of `index.graphs.column_graph`."""
     allows_sign_codes: bool = False
-    """Whether every node can read the files of `index.sign_codes`."""
+    """Likewise, for the files of `index.sign_codes`."""
     size_ratio: float = 1.0
     """The segment's size over `segment.segment_bytes_max`."""
     is_long: bool = False
@@ -798,7 +798,7 @@ class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
     expiry: Expiry | None = None
     cells: Cells | None = None
     format_max: int = 1
-    """The newest format in which segments may be written."""
+    """The newest format in which segments may be written. Always sent, or a data node of 0.9.0 would write format 1."""
     only_for_deletes: bool = False
     """If set and no delete file of the manifest hits an input, nothing is written, and the inputs are returned."""
     is_long: bool = False

@@ -137,21 +137,6 @@ class Monitoring(Protocol):
         ...
 
     @reads
-    async def accepts_extra_inputs(self) -> bool:
-        """Return whether a new function may have `extra_input_fields`: not while an upgrade can be rolled back."""
-        ...
-
-    @reads
-    async def accepts_dynamic_inputs(self) -> bool:
-        """Return whether a new BM25 function may read the dynamic field: not while an upgrade can be rolled back."""
-        ...
-
-    @reads
-    async def applies_prompts(self) -> bool:
-        """Return whether a new function may have `apply_prompts`: not while an upgrade can be rolled back."""
-        ...
-
-    @reads
     async def segment_list(self, request: CollectionRequest) -> SegmentList: ...
     @reads
     async def slow_query_list(self, request: CollectionRequest) -> SlowQueryList:

@@ -41,11 +41,6 @@ class RowAccessSource(Protocol):
     """What a proxy needs from the coordinator to enforce row policies."""
 
     @reads
-    async def check_row_security(self) -> None:
-        """Succeed. A proxy of release 0.5.0 calls this before it turns row-level security on."""
-        ...
-
-    @reads
     async def renew_row_lease(self, node_id: int, known_version: int) -> int:
         """Return the version of all policies and tags, which rises with every change.
 

@@ -78,14 +78,17 @@ class Proxy(Frontend, ProxyCache):
         monitor: ProcessMonitor | None = None,
         recall_sampling: RecallSampling | None = None,
         is_remote: IsRemote = no_zones,
-        protocol: ClusterProtocol | None = None,
+        protocol: ClusterProtocol,
+        is_in_cluster: bool,
         checks_plans: bool = False,
         keeps_stale_policy: bool = False,
         take_tokens: TakeTokens | None = None,
     ) -> None:
         services = services or Services(runtime)
         self.runtime = runtime
-        self.is_in_cluster = protocol is not None
+        self.protocol = protocol
+        """Its `active` version says what every other process can read."""
+        self.is_in_cluster = is_in_cluster
         """Whether its streaming nodes are in other processes."""
         self.access = PolicyCache(runtime.clock, coordinator, outlives_refresh=keeps_stale_policy)
         self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
@@ -99,9 +102,8 @@ class Proxy(Frontend, ProxyCache):
             retry_timeout_s,
             runtime.tasks,
             is_remote,
-            write_ids=None if protocol is None else WriteIdSource(runtime),
+            write_ids=WriteIdSource(runtime) if is_in_cluster else None,
             row_security=self.row_security,
-            protocol=protocol,
         )
         reader = Reader(runtime, routes, recall_sampling)
         self.recall = reader.recall
@@ -128,7 +130,7 @@ class Proxy(Frontend, ProxyCache):
             self.file_resources,
             self._admission,
             DatabaseDdl(coordinator),
-            CollectionDdl(coordinator, cache, services, flusher, self.file_resources, routes.protocol),
+            CollectionDdl(coordinator, cache, services, flusher, self.file_resources),
             PartitionDdl(coordinator, cache),
             IndexDdl(coordinator, cache),
             AccessCalls(runtime, coordinator),

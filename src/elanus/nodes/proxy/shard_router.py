@@ -56,7 +56,6 @@ from elanus.model.errors import (
 )
 from elanus.model.requests import CollectionRequest
 from elanus.model.row_policies import RowAction
-from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser, no_zones
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
 from elanus.nodes.proxy.admission import admit_rows, keep_admission
@@ -107,7 +106,6 @@ class ShardRouter:
         *,
         write_ids: WriteIdSource | None = None,
         row_security: RowSecurity | None = None,
-        protocol: ClusterProtocol | None = None,
     ) -> None:
         self._tasks = tasks
         self._write_ids = write_ids
@@ -116,8 +114,6 @@ class ShardRouter:
         self._retry_deadline_s = retry_timeout_s
         self._cache = cache
         self._nodes = nodes
-        self.protocol = protocol
-        """That of the cluster; None if the streaming nodes are in this process."""
         self._replicas = ReplicaChooser(clock, tasks, nodes, is_remote)
 
     def node(self, shard: ShardRoute) -> Streaming:

@@ -91,7 +91,6 @@ from elanus.model.wal_records import (
     WriteRecord,
 )
 from elanus.model.write_ids import WriteId
-from elanus.nodes.cluster.protocol_version import COMPACT_ARRAYS, COMPACT_RECORDS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
 from elanus.nodes.streaming.applied_writes import AppliedWrites
 from elanus.nodes.streaming.deferred_shard import DeferredShard, DormantShard
@@ -191,9 +190,7 @@ class Channel:
         log_is_shared: bool,
         skipped_records: frozenset[str] = frozenset(),
         append_interval_s: float = 0.0,
-        protocol: ClusterProtocol | None = None,
     ) -> None:
-        self._protocol = protocol or ClusterProtocol()
         self.pchannel = pchannel
         self.log_is_shared = log_is_shared
         self.term = 0
@@ -520,13 +517,11 @@ class Channel:
         submitted: asyncio.Event | None = None,
     ) -> None:
         """Append a batch, and apply it after the `previous` one. `submitted` is set once its WAL order is fixed."""
-        size_bytes, protocol = sum(map(_SIZE_BYTES, batch)), self._protocol.active
+        size_bytes = sum(map(_SIZE_BYTES, batch))
         try:
             try:
                 with self._encoding:
-                    payloads = await run_or_offload(
-                        self._runtime.compute, BYTE_US * size_bytes, _encode, records, protocol
-                    )
+                    payloads = await run_or_offload(self._runtime.compute, BYTE_US * size_bytes, _encode, records)
             finally:
                 if submitted is not None:
                     submitted.set()
@@ -834,11 +829,11 @@ def record_name(record: Record) -> str:
     return f"{record.vchannel}@{record.timestamp}"
 
 
-def _encode(records: Sequence[Record], protocol: int) -> list[Payload]:
+def _encode(records: Sequence[Record]) -> list[Payload]:
     payloads: list[Payload] = []
     for record in records:
         compact = None
-        if protocol >= COMPACT_RECORDS and isinstance(record, WriteRecord) and not record.needs_format_5:
-            compact = encode_compact(record, with_arrays=protocol >= COMPACT_ARRAYS)
+        if isinstance(record, WriteRecord) and not record.needs_format_5:
+            compact = encode_compact(record)
         payloads.append(compact or encode_record(record))
     return payloads

@@ -81,10 +81,10 @@ class Delegator:
         *,
         replicas: ReplicaChooser | None = None,
         segment_ratio: float = 0.0,
-        followers_confirm: Callable[[], bool] = lambda: False,
+        followers_confirm: bool,
         wait_view: Callable[[Shard], Coroutine[Any, Any, None]] = Shard.wait_view,
     ) -> None:
-        """The delegators of one node share `replicas`. `followers_confirm` returns whether every follower obeys
+        """The delegators of one node share `replicas`. `followers_confirm`: whether the followers obey
         `Channel.check_confirmed`. `wait_view` also wakes a dormant collection."""
         self._wait_view = wait_view
         self._clock = runtime.clock
@@ -215,7 +215,7 @@ class Delegator:
             await self._term_check.verify_any(channel.term)
             return
         await self._term_check.verify_afresh(channel.term)
-        if self.followers_confirm():
+        if self.followers_confirm:
             channel.check_owned()
         elif channel.log_is_shared:
             # A follower may have exposed a record whose append has not returned here yet.

@@ -25,7 +25,6 @@ from elanus.meta.catalog import fetch_all
 from elanus.meta.records import INTENTS, Intent
 from elanus.model.channel import pchannel_of
 from elanus.nodes.protocols.contracts import Coordinator, ShardStatus
-from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Flusher, Storage
 from elanus.nodes.streaming.flush_policy import FlushPolicy
@@ -127,16 +126,10 @@ class ShardCache:
                 del self._waiting_reads[shard.vchannel]
 
     async def _wake_collection(self, shard: Shard, is_overdue: bool) -> bool:
-        """Return whether the collection is loaded, or may be: the coordinator does not respond.
-
-        It is asked at any protocol version, since it may learn of a higher one before this node.
-        """
+        """Return whether the collection is loaded, or may be: the coordinator does not respond."""
         with suppress(TimeoutError), suppress_transient():
             request = self._services.coordinator.wake_collection(shard.manifest.collection_id, is_overdue)
-            try:
-                return await self._tasks.timeout(WAKE_RETRY_S, request)
-            except NotOfferedError:
-                return shard.awaited
+            return await self._tasks.timeout(WAKE_RETRY_S, request)
         return True
 
     # --- closing ----------------------------------------------------------------------------------------------------

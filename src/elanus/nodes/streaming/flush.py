@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from itertools import product
 
 import msgspec
@@ -38,9 +38,8 @@ from elanus.model.channel import Position
 from elanus.model.health import Condition
 from elanus.model.properties import history_ms
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import DeleteFile, Manifest, SegmentEntry, common_fingerprints
+from elanus.model.segment import ROW_ADDRESSED_FORMAT, DeleteFile, Manifest, SegmentEntry, common_fingerprints
 from elanus.model.timestamp import compose
-from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.streaming.retention import add_delete_periods
@@ -67,8 +66,6 @@ class Storage:
     crashes: CrashJournal | None = None
     conditions: Callable[[], Iterable[Condition]] = tuple
     """What the process knows about the node's local storage; reported with the node's own conditions."""
-    protocol: ClusterProtocol = field(default_factory=ClusterProtocol)
-    """Which formats the node may write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +243,7 @@ class Flusher:
                 partition_id,
                 work.through,
                 fencing_token.token(runtime.random.token()),
-                self._storage.protocol.segment_format,
+                ROW_ADDRESSED_FORMAT,
             )
             entry = await write_segment(runtime, objects, data, work.schema, destination)
             return entry.with_fingerprints(common_fingerprints([reader.segment.analyzers for reader in readers]))

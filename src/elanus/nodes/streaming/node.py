@@ -30,7 +30,6 @@ from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
 from elanus.model.status import StatusWarning
 from elanus.model.wal_records import DdlOperation, ShardChange
-from elanus.nodes.cluster.protocol_version import CONFIRMING_FOLLOWERS
 from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser, no_zones
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.protocols.contracts import (
@@ -176,14 +175,12 @@ class StreamingNode:
 
     def _new_channel(self, pchannel: str) -> OpenChannel:
         runtime = self._storage.runtime
-        is_shared, protocol = isinstance(self._log, SharedLog), self._storage.protocol
         channel = Channel(
             runtime,
             pchannel,
             self._coordinator,
             self,
-            log_is_shared=is_shared,
-            protocol=protocol,
+            log_is_shared=isinstance(self._log, SharedLog),
             skipped_records=self._limits.skipped_records,
             append_interval_s=self._limits.append_interval_s,
         )
@@ -199,16 +196,13 @@ class StreamingNode:
             self._interims,
             replicas=self._replicas,
             segment_ratio=self._limits.segment_ratio,
-            followers_confirm=self._followers_confirm,
+            followers_confirm=self._replication is not None,
             wait_view=self._wait_view,
         )
         return OpenChannel(channel, delegator, term_check)
 
     async def _wait_view(self, shard: Shard) -> None:
         await self._cache.wait_view(shard)
-
-    def _followers_confirm(self) -> bool:
-        return self._replication is not None and self._replication.protocol.active >= CONFIRMING_FOLLOWERS
 
     def new_shard(self, change: ShardChange, before: Position) -> Shard:
         """Create the shard for a creation record that directly follows `before`."""

@@ -15,8 +15,7 @@ from elanus.base.runtime.interfaces import Clock
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.reads import Hits, QueryResult
 from elanus.nodes.protocols.contracts import Query, SegmentRead
-from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_read, run_reads_singly
-from elanus.nodes.protocols.transport import NotOfferedError
+from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_read
 
 TURNS: Final = 2
 """Event loop iterations that the first part waits for others.
@@ -79,8 +78,4 @@ class BatchingCaller(QueryNodeCaller):
             del self._waiting[node]
         if not others:
             return [await run_read(node, read)]
-        reads = SegmentReads.of([read, *(part.read for part in others)])
-        try:
-            return await node.read_segments(reads)
-        except NotOfferedError:  # The node runs an older release.
-            return await run_reads_singly(node, reads)
+        return await node.read_segments(SegmentReads.of([read, *(part.read for part in others)]))

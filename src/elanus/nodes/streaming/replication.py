@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from elanus.base.errors import ElanusError, StorageError, UnavailableError
 from elanus.base.runtime.interfaces import Tasks
@@ -21,7 +21,6 @@ from elanus.meta.catalog import fetch
 from elanus.meta.records import Pchannel, owner_key
 from elanus.model.channel import Position
 from elanus.model.errors import ChannelNotAvailableError
-from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.protocols.replication import Replication, TailRecords
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Storage
@@ -39,11 +38,8 @@ OWNER_RECHECK_S: Final = 10.0
 type Records = list[tuple[Position, memoryview]]
 
 
-class ReplicationPeers(NamedTuple):
-    """`connect` returns the streaming node with this id, or None if it is no member of the cluster."""
-
-    connect: Callable[[int], Replication | None]
-    protocol: ClusterProtocol
+type ReplicationPeers = Callable[[int], Replication | None]
+"""Returns the streaming node with this id, or None if it is no member of the cluster."""
 
 
 class ReplicationService:
@@ -82,7 +78,7 @@ class OwnerFollower:
         self._meta = storage.meta
         self._log = log
         self._channel = channel
-        self._connect = peers.connect
+        self._connect = peers
         self._position = channel.confirmed = channel.applied
         self._catch_up_to = channel.applied
         """Where the owner was when it last lacked the records that this follower needs. The WAL is read up to there."""

@@ -10,7 +10,6 @@ from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import advance_replay, fetch, fetch_channel, replace, run
 from elanus.meta.records import SAVED_DEFINITION, SavedDefinition
 from elanus.model.channel import ORIGIN, Position
-from elanus.nodes.cluster.protocol_version import RECORDS_TRUNCATIONS
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Storage, replay_position
 from elanus.nodes.streaming.open_channel import OpenChannel
@@ -61,20 +60,16 @@ class WalTruncator:
     async def record_start(self, owned: OpenChannel) -> None:
         """Record where a WAL on a broker starts, once in each term, so that even one that is never cut has a record."""
         channel = owned.channel
-        if owned.recorded_term == channel.term or channel.deferred or not self._records_truncations:
+        if owned.recorded_term == channel.term or channel.deferred or not self._is_on_broker:
             return
         async with owned.truncating:
             record = await fetch_channel(self._storage.meta, channel.pchannel)
             if record is not None and record.owner.record.term == channel.term:
                 await self._record(owned, record.replay_from.record.position)
 
-    @property
-    def _records_truncations(self) -> bool:
-        return self._is_on_broker and self._storage.protocol.active >= RECORDS_TRUNCATIONS
-
     async def _record(self, owned: OpenChannel, position: Position) -> None:
         """Record in the object store that a broker may delete the records before `position`."""
-        if not self._records_truncations:
+        if not self._is_on_broker:
             return
         channel, storage = owned.channel, self._storage
         term = channel.term

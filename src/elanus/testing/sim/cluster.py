@@ -136,7 +136,7 @@ class Cluster:
         events = Events(runtime.clock.now_ms, level=Level.INFO, sink=self._noting(host))
         newest = NEWEST_VERSION + self._releases[host.name]
         protocol = ClusterProtocol(newest - 1, newest)
-        in_bucket = ObjectLog(runtime, objects, may_merge=lambda: True, events=events)
+        in_bucket = ObjectLog(runtime, objects, merges_slots=True, events=events)
         log = RecordingLog(self.broker.log(host, runtime) if self.log_on_broker else in_bucket, self.log_history)
         wal = "kafka://simulated" if self.log_on_broker else "store://"
         settings = msgspec.structs.replace(

@@ -35,7 +35,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Callable, Sequence, Set
+from collections.abc import AsyncIterator, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -310,11 +310,11 @@ class ObjectLog:
         store: ObjectStore,
         *,
         put_within_s: float | None = None,
-        may_merge: Callable[[], bool] = lambda: False,
+        merges_slots: bool,
         events: Events = QUIET,
     ) -> None:
-        """`put_within_s` replaces `PUT_WITHIN_S`. Slots are merged only while `may_merge`."""
-        self._may_merge = may_merge
+        """`put_within_s` replaces `PUT_WITHIN_S`. `merges_slots`: whether its writers merge runs of slots."""
+        self._merges_slots = merges_slots
         self._events = events
         self._put_within_s = put_within_s
         self._runtime = runtime
@@ -331,7 +331,7 @@ class ObjectLog:
             self._slots(pchannel),
             self._store,
             confirm=confirm,
-            may_merge=self._may_merge,
+            merges_slots=self._merges_slots,
             on_merged=horizon.discard,
             events=self._events,
         )

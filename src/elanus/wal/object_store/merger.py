@@ -63,7 +63,7 @@ class SlotMerger:
         store: ObjectStore,
         *,
         confirm: Confirm,
-        may_merge: Callable[[], bool],
+        merges_slots: bool,
         on_merged: Callable[[Sequence[Key]], None],
         events: Events,
     ) -> None:
@@ -71,7 +71,7 @@ class SlotMerger:
         self._slots = slots
         self._store = store
         self._confirm = confirm
-        self._may_merge = may_merge
+        self._merges_slots = merges_slots
         self._on_merged = on_merged
         self._events = events
         self._run_bytes_max = slots.runtime.memory.buffer_bytes(RUN_BYTES_MAX)
@@ -84,7 +84,7 @@ class SlotMerger:
         if key.sequence >= self._next_run_from:
             run = Run.around(key, self.run_batches)
             self._next_run_from = run.end.sequence
-            if self._may_merge():
+            if self._merges_slots:
                 self._waiting.append(_WaitingRun(run, key, key))
         if not self._waiting or key >= self._waiting[-1].run.end:
             return False

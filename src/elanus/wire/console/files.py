@@ -118,8 +118,7 @@ async def _as_importer(
 
 async def _read(caller: RestCaller, job: Job, body: FileBody) -> ImportPlan:
     schema = encode((await caller.describe(body)).schema) if body.collection_name else None
-    _, _, accepts_extra_inputs, *_ = await caller.perform("Connect", None)
-    return msgspec.convert(await job.call("read_file", body, schema, accepts_extra_inputs), ImportPlan)
+    return msgspec.convert(await job.call("read_file", body, schema), ImportPlan)
 
 
 async def _write(caller: RestCaller, job: Job, plan: ImportPlan, database: str) -> ImportSummary:

@@ -309,24 +309,14 @@ def loaded_segments(replies: Iterable[SegmentInfo]) -> bytes:
 
 
 # --- system ---------------------------------------------------------------------------------------------------------
-def connected(
-    identifier: int,
-    is_cluster: bool = False,
-    accepts_extra_inputs: bool = False,
-    applies_prompts: bool = False,
-    accepts_dynamic_inputs: bool = False,
-) -> bytes:
+def connected(identifier: int, is_cluster: bool) -> bytes:
     message = messages().ConnectResponse(identifier=identifier)
     info = message.server_info
     info.build_tags = SERVER_VERSION
     info.build_time, info.git_commit, info.go_version = describe_build()
     info.deploy_mode = deploy_mode(is_cluster)
-    if accepts_extra_inputs:
-        info.reserved[ACCEPTS_EXTRA_INPUTS] = ON
-    if applies_prompts:
-        info.reserved[APPLIES_PROMPTS] = ON
-    if accepts_dynamic_inputs:
-        info.reserved[ACCEPTS_DYNAMIC_INPUTS] = ON
+    for ability in (ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS, ACCEPTS_DYNAMIC_INPUTS):
+        info.reserved[ability] = ON
     return _serialize(message)
 
 

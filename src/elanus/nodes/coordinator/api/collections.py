@@ -50,8 +50,6 @@ from elanus.model.schema import (
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.schema_limits import HIGHEST_LIMITS
-from elanus.nodes.cluster.function_support import require_function_support
-from elanus.nodes.cluster.protocol_version import DRAWS_SHORT_KEYS
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
@@ -134,7 +132,6 @@ class CollectionDdl(Service):
                 await self.leader.confirm()
                 return
             check_spelling(request.properties.keys())
-            self._check_protocol(request.schema)
             count = leader.catalog.collection_count(database.database_id) + 1
             limit = read_property(database.properties, MAX_COLLECTIONS)
             if limit is not None and count > limit:
@@ -146,10 +143,6 @@ class CollectionDdl(Service):
             intent_id = (await leader.ids.allocate(1)).first
             await leader.ddl.begin(intent_id, CreateCollection(collection))
             await self.ddl.announce(collection.collection_id)
-
-    def _check_protocol(self, schema: CollectionSchema) -> None:
-        """Refuse what a proxy of the previous release has passed on unchecked, and would ignore."""
-        require_function_support(self.leader.context.protocol, schema)
 
     async def _new_collection(self, request: CreateCollectionRequest, database_id: int) -> Collection:
         leader = self.leader
@@ -173,7 +166,7 @@ class CollectionDdl(Service):
             updated_timestamp=created,
             names_from=created,
             properties=request.properties,
-            has_short_keys=has_short_keys and leader.context.protocol.active >= DRAWS_SHORT_KEYS,
+            has_short_keys=has_short_keys,
         )
 
     @uninterrupted
@@ -323,7 +316,6 @@ class CollectionDdl(Service):
     ) -> None:
         """Change the schema's fields. Every shard must apply the change before rows use the new schema."""
         leader = self.leader
-        self._check_protocol(schema)
         if drops_field(record.schema, schema):
             check_unprotected(record, "drop a field")
             check_policy_fields(record, schema)

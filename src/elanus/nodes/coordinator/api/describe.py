@@ -10,7 +10,6 @@ from elanus.model.requests import (
     SegmentInfo,
 )
 from elanus.model.types import SegmentStatus
-from elanus.nodes.coordinator.key_counter import draws_short_keys
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.status.leases import name_space_holder
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute, denials
@@ -60,7 +59,7 @@ def view(leader: Leader, record: Collection) -> CollectionView:
         retention_ms=leader.background.retention_ms(record),
         erased_timestamp=0 if record.erasure is None else record.erasure.timestamp,
         reads_changed_at=reads_changed_at(record),
-        key_floor=leader.keys.floor if draws_short_keys(record, leader.context.protocol) else 0,
+        key_floor=leader.keys.floor if record.has_short_keys else 0,
     )
 
 

@@ -14,7 +14,7 @@ from elanus.meta.catalog import fetch
 from elanus.meta.records import LAST_BACKUP, Collection, CollectionState, LastBackup
 from elanus.model.channel import collection_id_of, pchannel_of
 from elanus.model.collection_pages import ALL_COLLECTIONS, CollectionPage, CollectionSums
-from elanus.model.recall import IndexRecall, RecallReport
+from elanus.model.recall import RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.status import (
     CRITICAL,
@@ -42,7 +42,6 @@ from elanus.nodes.coordinator.status.protections import warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
 from elanus.nodes.protocols.monitoring import ProcessMonitoring, ProcessReport, ShardUsage, WalUsage
-from elanus.nodes.protocols.transport import NotOfferedError
 
 NODE_CALL_S_MAX: Final = 2.0
 """A node that takes longer to answer is reported as silent."""
@@ -125,39 +124,33 @@ class StoreMonitor(Service):
         return SegmentList(segments=tuple(CollectionStatus(self.leader, record, counts, {}).segments()))
 
     async def slow_queries(self) -> tuple[SlowQuery, ...]:
-        none: tuple[SlowQuery, ...] = ()
-        responses = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_slow_queries(), none)
+        responses = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_slow_queries())
         found = sorted(
             (one for response in responses.values() for one in reversed(response)), key=lambda one: -one.at_ms
         )
         return tuple(map(self._with_collection, found[:SLOW_QUERIES_MAX]))
 
     async def recall_report(self) -> RecallReport:
-        none: tuple[IndexRecall, ...] = ()
-        responses = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_recall(), none)
+        responses = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_recall())
         measured = [one for response in responses.values() for one in response]
         records = self._find_records({recall.collection_id for recall in measured})
         return recall_report(records, self.leader.catalog.database_name, measured)
 
     async def set_log_level(self, level: str) -> None:
         monitors = dict(self.leader.peers.monitors)
-        if silent := monitors.keys() - await self._call_nodes(
-            monitors, lambda node: node.set_own_log_level(level), None
-        ):
+        if silent := monitors.keys() - await self._call_nodes(monitors, lambda node: node.set_own_log_level(level)):
             raise UnavailableError(f"the log level is set, except on the nodes {sorted(silent)}, which did not answer")
 
     # --- asking the nodes -------------------------------------------------------------------------------------------
     async def _call_nodes[T, N](
-        self, nodes: Mapping[int, N], call: Callable[[N], Coroutine[Any, Any, T]], older: T
+        self, nodes: Mapping[int, N], call: Callable[[N], Coroutine[Any, Any, T]]
     ) -> dict[int, T]:
-        """Return the answers of the nodes that gave one in time. `older` stands for a release without the call."""
+        """Return the answers of the nodes that gave one in time."""
         tasks, responses = self.leader.tasks, dict[int, T]()
 
         async def request(node_id: int, node: N) -> None:
             try:
                 responses[node_id] = await tasks.timeout(NODE_CALL_S_MAX, call(node))
-            except NotOfferedError:
-                responses[node_id] = older
             except ElanusError, TimeoutError:
                 return
 
@@ -174,8 +167,7 @@ class StoreMonitor(Service):
             offset = ClockOffset(report.now_ms - clock.now_ms(), report.now_ms - sent_ms)
             return report, offset if report.now_ms else None
 
-        older: tuple[ProcessReport, ClockOffset | None] = ProcessReport(), None
-        responses = await self._call_nodes(self.leader.peers.monitors, fetch_report, older)
+        responses = await self._call_nodes(self.leader.peers.monitors, fetch_report)
         reports = {node_id: report for node_id, (report, _) in responses.items()}
         return reports, {node_id: offset for node_id, (_, offset) in responses.items() if offset is not None}
 
@@ -185,15 +177,13 @@ class StoreMonitor(Service):
         proxy_ids = sorted(peers.proxies.keys() & peers.monitors.keys())
         if models and proxy_ids:
             first_proxy = {proxy_ids[0]: peers.monitors[proxy_ids[0]]}
-            await self._call_nodes(first_proxy, lambda node: node.check_pooling(models), None)
+            await self._call_nodes(first_proxy, lambda node: node.check_pooling(models))
 
     async def _call_proxies(self) -> tuple[dict[int, WalUsage], dict[int, NodeStatus]]:
         peers = self.leader.peers
         return await asyncio.gather(
-            self._call_nodes(peers.streaming, lambda node: node.wal_usage(), WalUsage()),
-            self._call_nodes(
-                peers.query, lambda node: node.status(), NodeStatus(segments={}, indexes={}, memory_bytes=0)
-            ),
+            self._call_nodes(peers.streaming, lambda node: node.wal_usage()),
+            self._call_nodes(peers.query, lambda node: node.status()),
         )
 
     async def _counts(self, wals: Mapping[int, WalUsage], loaded: Mapping[int, NodeStatus]) -> NodeCounts:

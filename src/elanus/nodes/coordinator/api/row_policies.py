@@ -63,8 +63,6 @@ class RowPolicies(Service):
         return self._known
 
     # --- for proxies ------------------------------------------------------------------------------------------------
-    async def check_row_security(self) -> None:
-        """Do nothing: every supported release enforces row policies."""
 
     @confirmed
     async def renew_row_lease(self, node_id: int, known_version: int) -> int:

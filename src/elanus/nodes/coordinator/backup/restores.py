@@ -26,7 +26,6 @@ from elanus.model.name_changes import NameChanges
 from elanus.model.segment import FileRef
 from elanus.model.snapshots import SnapshotRestore
 from elanus.model.timestamp import physical_ms
-from elanus.nodes.cluster.function_support import require_function_support
 from elanus.nodes.coordinator.backup.store_settings import fitted_replicas, without_denials
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
@@ -197,7 +196,6 @@ def _complete(
         names_from=created,
     )
     check_size(changed)
-    require_function_support(leader.context.protocol, changed.schema)
     return msgspec.structs.replace(one, collection=changed, load=load)
 
 

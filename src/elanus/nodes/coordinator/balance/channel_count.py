@@ -7,7 +7,6 @@ from typing import Final
 from elanus.base.errors import Action, ElanusError
 from elanus.meta.records import PCHANNELS
 from elanus.meta.store import MetaStore
-from elanus.nodes.cluster.protocol_version import STORED_CHANNEL_COUNT, ClusterProtocol
 
 STANDALONE_CHANNELS: Final = 4
 CLUSTER_CHANNELS: Final = 16
@@ -20,9 +19,7 @@ class ChannelCountError(ElanusError):
     action = Action.UNSUPPORTED
 
 
-async def resolve_channel_count(
-    meta: MetaStore, protocol: ClusterProtocol, configured: int, *, is_cluster: bool
-) -> int:
+async def resolve_channel_count(meta: MetaStore, configured: int, *, is_cluster: bool) -> int:
     """Return the number of pchannels to serve. `configured` is the setting, or 0 if it is unset.
 
     Raises ChannelCountError if it is too low, since the shards on the other channels would have no owner.
@@ -34,8 +31,4 @@ async def resolve_channel_count(
             f"log.pchannel_count is {configured}, but the store has {stored} channels, and none can be removed: "
             f"unset it, or set it to at least {stored}"
         )
-    # A coordinator of an earlier release serves only as many channels as its own setting says.
-    may_grow = protocol.active >= STORED_CHANNEL_COUNT
-    if stored:
-        return max(stored, configured) if may_grow else stored
-    return configured or (CLUSTER_CHANNELS if is_cluster and may_grow else STANDALONE_CHANNELS)
+    return max(stored, configured) or (CLUSTER_CHANNELS if is_cluster else STANDALONE_CHANNELS)

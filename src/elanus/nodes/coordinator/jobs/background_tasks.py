@@ -26,7 +26,6 @@ from elanus.model.schema import FunctionSchema
 from elanus.model.segment import Manifest
 from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import longest_ttl
-from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.balance.owner_calls import OwnerCalls
 from elanus.nodes.coordinator.balance.shards import Shards
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -153,20 +152,13 @@ class BackgroundTasks:
         self.guard = elected(term)
         self.leases = ReaderLeases(context, self.guard)
         self._clock = context.runtime.clock
-        self.queue = KeyedQueue(
-            self._clock.monotonic_s, lambda: CollectionWork(SettledShards(limits.deleted_ratio_min))
-        )
+        self.queue = KeyedQueue(self._clock.monotonic_s, lambda: CollectionWork(SettledShards()))
         """The collections that the scheduler has to check."""
         self.count = 0
         self._catalog = catalog
         self._ended = ended
         self._replaced = replaced
         self._tasks: dict[int, list[BackgroundTask]] = {}
-
-    @property
-    def resolves_deletes(self) -> bool:
-        """Whether the cluster may write deletion vectors."""
-        return self.context.protocol.active >= RESOLVES_DELETES
 
     def check_in(self, collection_id: int, wait_s: float) -> None:
         """Have all of the collection's segments checked again within `wait_s`, unless that is infinite."""

@@ -33,7 +33,6 @@ from elanus.meta.records import Collection
 from elanus.model.index import IndexDefinition
 from elanus.model.segment import FileRef, IndexFile, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.cluster.protocol_version import COLUMN_GRAPHS, SIGN_CODES
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.compaction.long_merges import LongMerge, MergeStoppedError
 from elanus.nodes.protocols.contracts import BuildTask, Data
@@ -195,8 +194,8 @@ class TaskSlots:
                     schema=collection.schema,
                     token=token,
                     inputs=inputs,
-                    allows_column_graph=self._context.protocol.active >= COLUMN_GRAPHS,
-                    allows_sign_codes=self._context.protocol.active >= SIGN_CODES,
+                    allows_column_graph=True,
+                    allows_sign_codes=True,
                     size_ratio=size_ratio,
                     is_long=long is not None,
                     is_join=long is not None and long.is_join,

@@ -27,7 +27,6 @@ from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.owner_calls import Owners
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogCheckpoints
-from elanus.nodes.protocols.transport import NotOfferedError
 
 LOGGED_S_MAX: Final = 20.0
 """How long a DDL operation waits for a channel to reopen."""
@@ -81,11 +80,7 @@ class DdlLog:
         marked = transaction + Transaction((), (Put(mark.key, encode(mark)),))
         validate(marked.compares, marked.operations)  # Never log a change that cannot commit.
         await self._snapshots.wait_first()
-        try:
-            await self._append(definition)
-        except NotOfferedError as error:
-            # The owner runs an older release. Until it is upgraded, only the meta store and checkpoints have this.
-            self._context.events.info("definition.not_logged", error=error.message)
+        await self._append(definition)
         return marked
 
     async def _append(self, definition: DdlOperation) -> None:
@@ -97,13 +92,9 @@ class DdlLog:
         deadline_s = clock.monotonic_s() + LOGGED_S_MAX
         try:
             await retry(
-                clock, attempt, Backoff.fixed(RETRY_S), on=ElanusError, only_if=_may_pass, deadline_s=deadline_s
+                clock, attempt, Backoff.fixed(RETRY_S), on=ElanusError, only_if=is_transient, deadline_s=deadline_s
             )
         except ElanusError as error:
-            if not _may_pass(error):
+            if not is_transient(error):
                 raise
             raise UnavailableError(f"the WAL cannot accept DDL now: {error.message}") from error
-
-
-def _may_pass(error: ElanusError) -> bool:
-    return is_transient(error) and not isinstance(error, NotOfferedError)

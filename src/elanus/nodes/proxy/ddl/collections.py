@@ -31,13 +31,10 @@ from elanus.model.requests import (
     CollectionReply,
     CollectionRequest,
     CreateCollectionRequest,
-    FlushRequest,
     RenameCollectionRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
-from elanus.nodes.cluster.function_support import require_function_support
-from elanus.nodes.cluster.protocol_version import APPLIES_PROMPTS, DYNAMIC_INPUTS, JOINS_INPUTS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
 from elanus.nodes.proxy.cache import CollectionCache
@@ -73,9 +70,7 @@ class CollectionDdl:
         services: Services,
         flusher: Flusher,
         files: FileResources,
-        protocol: ClusterProtocol | None = None,
     ) -> None:
-        self._protocol = protocol or ClusterProtocol()
         self._files = files
         self._coordinator = coordinator
         self._cache = cache
@@ -118,18 +113,8 @@ class CollectionDdl:
         return await pin_revision(function, existing, self._services.models)
 
     async def _try_functions(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
-        require_function_support(self._protocol, schema)  # A coordinator of the previous release would store it.
         if not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY):
             await SchemaFunctions(schema, self._services).try_out()
-
-    async def accepts_extra_inputs(self) -> bool:
-        return self._protocol.active >= JOINS_INPUTS
-
-    async def accepts_dynamic_inputs(self) -> bool:
-        return self._protocol.active >= DYNAMIC_INPUTS
-
-    async def applies_prompts(self) -> bool:
-        return self._protocol.active >= APPLIES_PROMPTS
 
     async def _properties_of(self, database: str) -> Mapping[str, str]:
         """Return a database's properties; empty if it does not exist."""
@@ -197,8 +182,6 @@ class CollectionDdl:
         if request.function is not None:
             await self._try_functions(changed, properties)
         await self._coordinator.change_function(resolve_database(request))
-        # Only sealed rows are backfilled, and a streaming node of the previous release does not flush for that.
-        await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
 
     async def change_schema(self, request: ChangeSchemaRequest) -> None:
         check_collection(request)
@@ -218,6 +201,3 @@ class CollectionDdl:
         if isinstance(checked.change, AddFunctionField):
             await self._try_functions(schema, properties)
         await self._coordinator.change_schema(resolve_database(checked))
-        # A function that is new, or has lost an extra input, needs a backfill; see `change_function`.
-        if any(function not in entry.schema.functions for function in schema.functions):
-            await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))

@@ -17,7 +17,6 @@ from elanus.model.errors import RequestError
 from elanus.model.read_limits import check_count
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
-from elanus.model.statements import PLAIN_TYPES
 from elanus.model.types import DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.dynamic_keys import with_keys
@@ -38,12 +37,6 @@ class Outputs(NamedTuple):
     fields: tuple[FieldSchema, ...]
     ids: tuple[int, ...]
     keys: tuple[str, ...] = ()
-
-    @property
-    def plain_names(self) -> tuple[str, ...] | None:
-        """The names of `fields` if all are numbers or strings, and otherwise None."""
-        is_plain = all(field.data_type in PLAIN_TYPES for field in self.fields)
-        return tuple(field.name for field in self.fields) if is_plain else None
 
 
 def resolve_outputs(entry: CollectionEntry, requested: Sequence[str], *, with_primary: bool) -> Outputs:

@@ -19,8 +19,7 @@ from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import ShardRoute, Streaming
 from elanus.nodes.protocols.profiling import shard_read
-from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_read, run_reads_singly
-from elanus.nodes.protocols.transport import NotOfferedError
+from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_read
 from elanus.nodes.proxy.row_guard import GuardedRoute
 from elanus.nodes.proxy.shard_router import ShardRouter
 
@@ -147,10 +146,7 @@ async def _read_all[P: (Hits, QueryResult)](
 async def _call_node(node: Streaming, reads: ShardReads) -> Sequence[ReadOutcome]:
     if len(reads.vchannels) == 1:
         return [await run_read(node, reads.each[0])]
-    try:
-        return await node.read_shards(reads)
-    except NotOfferedError:  # The node runs an older release.
-        return await run_reads_singly(node, reads)
+    return await node.read_shards(reads)
 
 
 async def _call_node_profiled(node: Streaming, reads: ShardReads, span: Span) -> Sequence[ReadOutcome]:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from elanus.base.limits import GIB
-from elanus.base.thresholds import DEFAULT_THRESHOLDS, Thresholds
+from elanus.base.thresholds import Thresholds
 from elanus.index.inverted_index.text_builds import has_full_text
 from elanus.index.registry import plugin_fault, resolve, streamed_build_bytes
 from elanus.meta.records import Collection
@@ -25,9 +25,7 @@ NODE_SHARE: Final = 0.5
 data node must still index what is flushed."""
 
 
-def is_up_to_date(
-    entry: SegmentEntry, erasure: ErasurePolicy, format_max: int, thresholds: Thresholds = DEFAULT_THRESHOLDS
-) -> bool:
+def is_up_to_date(entry: SegmentEntry, erasure: ErasurePolicy, thresholds: Thresholds) -> bool:
     """Return whether a rewrite would give the same segment, if no delete file hits it."""
     schema = erasure.collection.schema
     if entry.deletion_vectors or erasure.has_dead_data(entry):
@@ -36,7 +34,7 @@ def is_up_to_date(
         return False
     if not entry.scalar_field_ids:  # A release before 0.3.0 wrote it.
         return False
-    return entry.format_version >= min(format_max, _best_format(entry, schema, thresholds))
+    return entry.format_version >= _best_format(entry, schema, thresholds)
 
 
 def _best_format(entry: SegmentEntry, schema: CollectionSchema, thresholds: Thresholds) -> int:

@@ -27,7 +27,7 @@ from elanus.meta.records import Collection
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import CompactionState, CompactRequest
 from elanus.model.schema import FieldSchema
-from elanus.model.segment import IndexFile, Manifest, SegmentEntry
+from elanus.model.segment import ROW_ADDRESSED_FORMAT, IndexFile, Manifest, SegmentEntry
 from elanus.model.timestamp import compose, physical_ms
 from elanus.model.ttl import expire_before, expiry_of_rows, ttl_ms
 from elanus.model.types import CompactionStatus
@@ -50,7 +50,6 @@ from elanus.nodes.coordinator.jobs.compaction.policy import (
     plan_compactions,
     plan_rewrites,
     replace_segments,
-    shard_reclaimable_from,
     unapplied_deletes,
     without_segments,
 )
@@ -114,7 +113,7 @@ class Merges:
         self.long_count = 0
         """The long merges of all collections."""
 
-    def policy(self, collection: Collection, manifest: Manifest) -> CompactionPolicy:
+    def policy(self, collection: Collection) -> CompactionPolicy:
         limits, purge_ms = self._limits, self._tasks.purge_ms(collection)
         ttl = self._tasks.purge_ttl(collection)
         return CompactionPolicy(
@@ -126,8 +125,6 @@ class Merges:
             expiry_of_rows(ttl, collection.schema, purge_ms),
             compose(purge_ms),
             LiveDefinitions(collection.schema, collection.built_indexes),
-            shard_reclaimable_from(manifest, limits.deleted_ratio_min),
-            self._tasks.resolves_deletes,
             expects_flushes=True,
         )
 
@@ -191,7 +188,7 @@ class Merges:
         waiting = self._builds.count_waiting_rows(collection, manifest.segments)
         if not waiting or not self._tasks.compacts(collection):
             return set()
-        policy = _for_idle_shard(self.policy(collection, manifest))
+        policy = _for_idle_shard(self.policy(collection))
         return find_burst(manifest, policy, waiting, len(collection.vchannels))
 
     def _may_await_merge(self, collection: Collection, entry: SegmentEntry) -> bool:
@@ -353,8 +350,8 @@ class Merges:
         """Return whether a merge may leave its inputs alone, unless a delete file hits them."""
         if not (merge.skips_unchanged and merge.keeps_layout):
             return False
-        erasure, format_max = self.erasure_policy(collection), self._tasks.context.protocol.segment_format
-        return all(is_up_to_date(entry, erasure, format_max, self._runtime.thresholds) for entry in merge.inputs)
+        erasure = self.erasure_policy(collection)
+        return all(is_up_to_date(entry, erasure, self._runtime.thresholds) for entry in merge.inputs)
 
     async def _leave_alone(self, merge: Merge, inputs: tuple[SegmentEntry, ...]) -> tuple[SegmentEntry, ...]:
         """Give the inputs the size limit that outputs would have got, and return them."""
@@ -395,7 +392,7 @@ class Merges:
             token=token,
             clustered_by=merge.clustered_by,
             cells=merge.cells,
-            format_max=self._tasks.context.protocol.segment_format,
+            format_max=ROW_ADDRESSED_FORMAT,
             only_for_deletes=self._needs_only_deletes(collection, merge),
             is_long=long is not None,
             is_join=is_join,

@@ -41,7 +41,7 @@ INDEX_ROWS_MIN: Final = 1024
 INDEXED_TEXT_BYTES_MIN: Final = 8 * MIB
 """A segment with this much text gets a full-text index even if it has few rows."""
 DELETE_FILES_MAX: Final = 64
-"""At this many unapplied delete files, they are resolved at once. Without deletion vectors, a segment is rewritten."""
+"""At this many unapplied delete files, they are resolved at once."""
 SIZE_RATIO_MAX: Final = 4
 WAITING_SEGMENTS_MAX: Final = 16
 """Segments wait for each other only if at most this many of their size fill a segment."""
@@ -60,8 +60,7 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     that triggers a merge. `deleted_ratio_min`: the share of deleted rows that triggers a rewrite. `expire_before`:
     rows with a lower timestamp have expired (collection TTL). `expiry`: per-row TTL. `output_ids`: function output
     fields; segments that lack one are left to `backfills`. `purge_before`: deletes up to this timestamp are
-    older than the retention period. `defined`: the collection's current fields. `shard_from`: see
-    `shard_reclaimable_from`. `resolves_deletes`: whether delete files become deletion vectors.
+    older than the retention period. `defined`: the collection's current fields.
     """
 
     segment_bytes_max: int
@@ -72,8 +71,6 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     expiry: Expiry | None = None
     purge_before: int = TIMESTAMP_MAX
     defined: LiveDefinitions | None = None
-    shard_from: float = 0
-    resolves_deletes: bool = False
     expects_flushes: bool = False
     """Whether more segments may follow, because the shard is not idle."""
 
@@ -95,7 +92,7 @@ def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple
         groups = [group for group in groups if not (policy.expects_flushes and _is_premature(group, policy))]
         merged = {entry.segment_id for group in groups for entry in group}
         plans += groups
-        plans += [(e,) for e in entries if e.segment_id not in merged and _wants_rewrite(e, manifest, policy)]
+        plans += [(e,) for e in entries if e.segment_id not in merged and _wants_rewrite(e, policy)]
     return plans
 
 
@@ -251,41 +248,24 @@ def has_new_deletes(entry: SegmentEntry, manifest: Manifest) -> bool:
     return bool(entry.deletion_vectors or unapplied_deletes(entry, manifest))
 
 
-def _wants_rewrite(entry: SegmentEntry, manifest: Manifest, policy: CompactionPolicy) -> bool:
+def _wants_rewrite(entry: SegmentEntry, policy: CompactionPolicy) -> bool:
     if policy.expire_before > expiry_of(entry):
         return True
     if policy.expiry is not None and policy.expiry.now_us >= row_expiry_of(entry, policy.expiry.field_id):
         return True
     if policy.defined is not None and any(map(policy.defined.has_left, entry.large_field_ids)):
         return True
-    if not policy.resolves_deletes and len(unapplied_deletes(entry, manifest)) > DELETE_FILES_MAX:
-        return True
-    return reclaimable_from(entry, manifest, policy) <= policy.purge_before
+    return reclaimable_from(entry, policy) <= policy.purge_before
 
 
-def reclaimable_from(entry: SegmentEntry, manifest: Manifest, policy: CompactionPolicy) -> float:
+def reclaimable_from(entry: SegmentEntry, policy: CompactionPolicy) -> float:
     """Return the timestamp by which enough of the segment's rows may be deleted to rewrite it; infinite if never.
 
-    Its own marks and deletion vectors are exact. Delete files that will not be resolved do not say which segments they
-    hit, so each delete is assumed to hit a row of this one, but only once the shard as a whole has enough deletes.
-    Otherwise a few deletes would have every small segment rewritten.
+    Only its own marks and deletion vectors count. A delete file does so once it is resolved.
     """
     marks = [(entry.deleted_until, entry.deleted_count)]
     marks += [(vector.timestamp_max, vector.row_count) for vector in entry.deletion_vectors]
-    if policy.resolves_deletes:
-        return _share_reached_at(marks, entry.row_count, policy.deleted_ratio_min)
-    files = [(file.timestamp_max, file.row_count) for file in unapplied_deletes(entry, manifest)]
-    suspected = _share_reached_at(marks + files, entry.row_count, policy.deleted_ratio_min)
-    return min(_share_reached_at(marks, entry.row_count, policy.deleted_ratio_min), max(suspected, policy.shard_from))
-
-
-def shard_reclaimable_from(manifest: Manifest, deleted_ratio_min: float) -> float:
-    """Return the timestamp by which the shard's delete files and marks exceed that share of its rows, or infinity."""
-    if not manifest.deletes:
-        return math.inf
-    marks = [(entry.deleted_until, entry.deleted_count) for entry in manifest.segments if entry.deleted_count]
-    files = [(file.timestamp_max, file.row_count) for file in manifest.deletes]
-    return _share_reached_at(marks + files, sum(entry.row_count for entry in manifest.segments), deleted_ratio_min)
+    return _share_reached_at(marks, entry.row_count, policy.deleted_ratio_min)
 
 
 def _share_reached_at(deletes: Iterable[tuple[int, int]], row_count: int, share: float) -> float:

@@ -1,8 +1,7 @@
 """Narrows compaction and index planning to the partitions that have changed.
 
 A partition's plan depends on its segments, the shard's delete files, the collection's record and the time. If a shard
-needed no work, a later manifest with the same deletes can only need work in partitions whose segments differ. The
-exception is a change that lifts the whole shard over its share of deletes.
+needed no work, a later manifest with the same deletes can only need work in partitions whose segments differ.
 """
 
 from __future__ import annotations
@@ -11,14 +10,12 @@ import msgspec
 
 from elanus.meta.records import Collection
 from elanus.model.segment import Manifest
-from elanus.nodes.coordinator.jobs.compaction.policy import shard_reclaimable_from
 
 
 class SettledShards:
     """The last manifest of each shard that needed no background work."""
 
-    def __init__(self, deleted_ratio_min: float) -> None:
-        self._deleted_ratio_min = deleted_ratio_min
+    def __init__(self) -> None:
         self._settled: dict[int, dict[str, tuple[Collection, Manifest]]] = {}
 
     def remember(self, collection: Collection, manifest: Manifest) -> None:
@@ -38,8 +35,6 @@ class SettledShards:
         """Return the manifest without the partitions that are known to need no work."""
         record, settled = self._settled.get(collection.collection_id, {}).get(manifest.vchannel, (None, manifest))
         if record is not collection or settled.deletes != manifest.deletes:
-            return manifest
-        if len({shard_reclaimable_from(one, self._deleted_ratio_min) for one in (settled, manifest)}) > 1:
             return manifest
         before = {entry.segment_id: entry for entry in settled.segments}
         changed = {entry.partition_id for entry in manifest.segments if before.pop(entry.segment_id, None) != entry}

@@ -65,7 +65,7 @@ from elanus.model.imports import (
 )
 from elanus.model.index import IndexDefinition
 from elanus.model.jobs import JobDescription, JobKind, JobOwner
-from elanus.model.segment import DeletionVector, Manifest, OpenImport, SegmentEntry
+from elanus.model.segment import ROW_ADDRESSED_FORMAT, DeletionVector, Manifest, OpenImport, SegmentEntry
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -92,7 +92,7 @@ from elanus.nodes.coordinator.jobs.imports.replacement import (
 )
 from elanus.nodes.coordinator.jobs.runner import JobCancelledError, JobRunner, RequestedJob
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
-from elanus.nodes.coordinator.key_counter import KeyCounter, draws_short_keys
+from elanus.nodes.coordinator.key_counter import KeyCounter
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.protocols.contracts import CompactTask, Data, ReplacingRows, ResolveDeletesTask
@@ -155,10 +155,10 @@ class ImportManager:
         workers: TaskSlots,
         limits: BackgroundLimits,
         *,
-        keys: KeyCounter | None = None,
-        runner: JobRunner | None = None,
+        keys: KeyCounter,
+        runner: JobRunner,
     ) -> None:
-        self.runner = runner or JobRunner(context)
+        self.runner = runner
         self._keys = keys
         self._context = context
         self._runtime = context.runtime
@@ -476,7 +476,7 @@ class ImportManager:
             survey = await node.survey_files(files)
             ids = await self._ids.allocate(SEGMENTS_MAX + collection.schema.primary.auto_id * survey.row_count_max)
             key_range = None
-            if self._keys is not None and draws_short_keys(collection, self._context.protocol):
+            if collection.has_short_keys:
                 key_range = msgspec.structs.astuple(await self._keys.allocate(survey.row_count_max))
             return await node.import_files(
                 ImportTask(
@@ -491,7 +491,7 @@ class ImportManager:
                     options=job.options,
                     policy=job.policy,
                     segment_bytes_max=self._limits.segment_bytes_max,
-                    format_max=self._context.protocol.segment_format,
+                    format_max=ROW_ADDRESSED_FORMAT,
                     first_id=ids.first,
                     end_id=ids.end,
                     key_range=key_range,
@@ -508,7 +508,7 @@ class ImportManager:
         try:
             await check_files()
             highest_key = max((segment.highest_key for segment in made), default=0)
-            if self._keys is not None and highest_key:
+            if highest_key:
                 await self._keys.reserve(job.collection_id, highest_key)
             await self._commit(manifest_edits.add_group_edits(job.job_id, group, vchannels, made))
         except ImportFailedError, JobCancelledError, LocationRefusesError:
@@ -552,7 +552,7 @@ class ImportManager:
         async def begin(node: Data, token: str) -> tuple[SegmentEntry, ...]:
             return await node.compact(
                 CompactTask(
-                    format_max=self._context.protocol.segment_format,
+                    format_max=ROW_ADDRESSED_FORMAT,
                     collection_id=job.collection_id,
                     manifest=inputs,
                     inputs=tuple(entry.segment_id for entry in inputs.segments),

@@ -77,7 +77,7 @@ class SyntheticCluster:
         catalog = stub(loads={1: self._load}, load_id=lambda _: 1)
         peers = Peers(query=self.query, records={0: NodeRecord(role="coordinator", node_id=0)})
         groups = stub(nodes_of=lambda _: tuple(self.query))
-        self.placement = _CountingPlacement(context, catalog, cast("Any", self), peers, groups, 1)
+        self.placement = _CountingPlacement(context, catalog, cast("Any", self), peers, groups, 1, lambda *_: None)
         self.placement.work = self.work
 
     def newest(self, vchannel: str) -> Any:

@@ -17,12 +17,13 @@ from elanus.access.errors import WrongPasswordError
 from elanus.access.policy import FIRST_POLICY, Policy, User
 from elanus.base.errors import OverloadedError
 from elanus.base.process.memory_budget import MemoryBudget
+from elanus.functions.contract import Services
 from elanus.model.caller import Caller
 from elanus.model.errors import NotAuthenticatedError
 from elanus.model.requests import PasswordRequest
-from elanus.nodes.proxy.proxy import Proxy
 from elanus.wire.auth.authenticate import WAITING_EACH_MAX, Authenticator, credential_of
 from elanus.wire.auth.authorize import AccessGate
+from tests.support.role_parts import new_proxy
 
 
 def rights(**passwords: str) -> Authorizer:
@@ -111,7 +112,7 @@ def test_flood_of_password_changes_delays_login_by_one_check() -> None:
         coordinator: Any = SimpleNamespace(
             policy=partial(asyncio.sleep, 0, policy), allocate_ids=None, allocate_keys=None
         )
-        proxy = Proxy(runtime, coordinator, {})
+        proxy = new_proxy(runtime, coordinator, {}, Services(runtime))
         checks.open.clear()
         request = PasswordRequest(user="ada", old_password="guess-1", password="secret")
         flood = [asyncio.ensure_future(proxy.update_user(request)) for _ in range(5)]

@@ -61,7 +61,9 @@ def server_of_cluster(world: ClusterWorld) -> Backups:
     """Return a backup client that finds the leading coordinator, as a proxy does."""
     runtime = world.process.runtime
     transport = world.network.transport(world.tasks, runtime.random.token(), codec=True)
-    return StoredFiles(runtime, active_coordinator(runtime.clock, world.meta, transport), world.objects)
+    return StoredFiles(
+        runtime, active_coordinator(runtime.clock, world.meta, transport, tasks=runtime.tasks), world.objects
+    )
 
 
 async def check_no_leftovers(world: World, retention_s: float = PIN_TTL_S) -> None:

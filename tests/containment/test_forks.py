@@ -33,7 +33,6 @@ def test_damage_to_a_linked_file_is_reported_and_repaired_in_both(
         await fork(served)
         assert path.stat().st_nlink == 2
         flip(path)
-        assert served.server.roles.proxy.files is not None
         report = await check_server(served.server.roles.proxy.files, lambda *_: None)
         return sorted(problem.collection for problem in report.problems)
 

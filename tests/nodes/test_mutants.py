@@ -238,8 +238,8 @@ class EagerTruncator(WalTruncator):
 class RunningAhead(StreamingNode):
     """Truncates with `EagerTruncator`."""
 
-    def connect(self, *arguments: Any) -> None:
-        super().connect(*arguments)
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
         self._truncator.__class__ = EagerTruncator
 
 

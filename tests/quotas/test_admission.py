@@ -38,7 +38,7 @@ class Cache:
 def admission(quota: Quota, level: QuotaLevel, rate: float) -> CallAdmission:
     anything: Any = SimpleNamespace(monotonic_s=lambda: 0.0)
     cache: Any = Cache()
-    made = CallAdmission(anything, cache, QuotaLimits({quota: {level: rate}}))
+    made = CallAdmission(anything, cache, QuotaLimits({quota: {level: rate}}), None)
     made.part = WHOLE_LIMIT
     return made
 

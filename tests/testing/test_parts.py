@@ -19,6 +19,7 @@ from elanus.testing.sim.plan import plan_standalone
 from elanus.testing.sim.run import make_standalone
 from elanus.testing.sim.run import play as play_plan
 from elanus.wal.log import Log
+from tests.support.role_parts import new_data_node
 
 
 class Counted(Parts):
@@ -45,7 +46,7 @@ class Counted(Parts):
 
     def data(self, runtime: Runtime, objects: ObjectStore) -> DataNode:
         self.made.append("data")
-        return DataNode(runtime, objects, 1)
+        return new_data_node(runtime, objects)
 
     def leader(self, leader: Leader) -> Leader:
         self.made.append("leader")

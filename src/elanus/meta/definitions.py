@@ -63,7 +63,7 @@ def rewind_definition(
     return replace(source, collection=record)
 
 
-def defined_from(record: Collection, *, with_names: bool = False) -> int:
+def defined_from(record: Collection, *, with_names: bool) -> int:
     """Return the lowest timestamp for which `rewind_definition` knows the answer."""
     if not with_names:
         return record.definitions_from

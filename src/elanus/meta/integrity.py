@@ -46,9 +46,7 @@ class FileDamage(msgspec.Struct, frozen=True):
     reason: str
 
 
-async def find_damage(
-    manifests: Manifests, vchannel: str, select: Callable[[FileRef], bool] = lambda _: True
-) -> list[FileDamage]:
+async def find_damage(manifests: Manifests, vchannel: str, select: Callable[[FileRef], bool]) -> list[FileDamage]:
     """Read the selected files of a shard and return those that are missing or corrupt.
 
     Safe while the shard changes: a file that garbage collection deleted in the meantime is not reported.

@@ -19,9 +19,11 @@ from elanus.model.columns import Column
 from elanus.model.reads import ShardRead
 from elanus.model.requests import AliasRequest, CollectionRequest, ListCollectionsRequest, PartitionsRequest
 from elanus.model.types import ConsistencyLevel
+from elanus.nodes.cluster.replica_choice import no_zones
+from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import ShardTarget, ShardWrite
 from elanus.nodes.streaming.flush import Storage
-from elanus.nodes.streaming.node import StreamingLimits, StreamingNode
+from elanus.nodes.streaming.node import StreamingLimits, StreamingNode, StreamingPeers
 from elanus.search.execute import SegmentExecutor
 from elanus.testing.harness.standalone import Options, World, outcome
 from tests.nodes.node_calls import Client, refused, row, rows, run
@@ -38,10 +40,10 @@ async def second_owner(world: World, pchannel: str) -> StreamingNode:
         retention_ms=300_000,
     )
     free_bytes = partial(process.runtime.files.free_bytes, world.backend.folder)
-    storage = Storage(process.runtime, process.meta, process.objects, free_bytes)
+    storage = Storage(process.runtime, process.meta, process.objects, free_bytes, CrashJournal(process.runtime), tuple)
     execution = SegmentExecutor(process.runtime.compute, process.runtime.random, 1, memory=NO_BUDGET)
-    node = StreamingNode(2, storage, process.log, execution, limits, process.events)
-    node.connect(process.coordinator, dict(process.query))
+    peers = StreamingPeers(process.coordinator, dict(process.query), None, no_zones)
+    node = StreamingNode(2, storage, process.log, execution, limits, process.events, peers)
     channel = await fetch_channel(process.meta, pchannel)
     transaction, term = assign(channel, pchannel, 2)
     await run_transaction(process.meta, transaction, (process.leader.guard,))

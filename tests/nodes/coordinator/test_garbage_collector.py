@@ -38,6 +38,7 @@ from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cl
 from elanus.testing.harness.standalone import Options, World, outcome, play
 from elanus.testing.invariants import check_all
 from tests.nodes.node_calls import Client, rows, run
+from tests.support.role_parts import new_data_node
 
 SHARD = "elanus-dml_0_7v0"
 
@@ -225,7 +226,7 @@ class SleepyStore:
 
 class SleepyRoles(Roles):
     def data(self) -> DataNode:
-        return DataNode(self.context.runtime, cast("ObjectStore", SleepyStore(self.context.objects)), 1)
+        return new_data_node(self.context.runtime, cast("ObjectStore", SleepyStore(self.context.objects)))
 
 
 async def dropped_under_a_later_lead(world: ClusterWorld) -> list[str]:

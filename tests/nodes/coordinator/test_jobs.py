@@ -55,6 +55,7 @@ from elanus.testing.fakes.virtual_time import run as virtual
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import FIELDS, ID, Client, refused, rows, run
+from tests.support.role_parts import new_task_memory
 
 ROWS = 2000
 FEW = 1100
@@ -439,7 +440,7 @@ def test_split_segments_stay_ordered_by_clustering_key(composed: Any) -> None:
 def test_tasks_wait_for_memory_and_oversized_ones_are_rejected() -> None:
     async def scenario(runtime: Runtime) -> None:
         shares = [0.5]
-        memory = TaskMemory(runtime.clock, MemoryBudget(1000, runtime.clock, lambda: int(1000 * shares[0])))
+        memory = new_task_memory(runtime.clock, MemoryBudget(1000, runtime.clock, lambda: int(1000 * shares[0])))
         with pytest.raises(TooLargeError):
             async with memory.reserve(Consumer.BUILDS, 801):
                 pass
@@ -475,7 +476,7 @@ def test_tasks_wait_for_memory_and_oversized_ones_are_rejected() -> None:
             await runtime.clock.sleep(3 * WAIT_S_MAX)
             assert not small.done(), "only one task may exceed the budget"
         await small
-        await _hold(TaskMemory(runtime.clock, MemoryBudget()), 1 << 60)
+        await _hold(new_task_memory(runtime.clock, MemoryBudget()), 1 << 60)
 
     virtual(scenario)
 
@@ -483,7 +484,7 @@ def test_tasks_wait_for_memory_and_oversized_ones_are_rejected() -> None:
 def test_a_backlog_of_oversized_tasks_waits_only_once() -> None:
     async def scenario(runtime: Runtime) -> None:
         clock, used = runtime.clock, [500]
-        memory = TaskMemory(clock, MemoryBudget(1000, clock, lambda: used[0]))
+        memory = new_task_memory(clock, MemoryBudget(1000, clock, lambda: used[0]))
 
         async def refused_after_s(size_bytes: int) -> float:
             began_s = clock.monotonic_s()

@@ -345,10 +345,10 @@ class LateFlushes(Roles):
         super().__init__(context)
         self._late = late
 
-    def streaming(self, node_id: int) -> StreamingNode:
+    def streaming(self, *arguments: Any) -> StreamingNode:
         context = self.context
         self.context = replace(context, objects=cast("ObjectStore", LateStore(context.objects, self._late)))
-        node = super().streaming(node_id)
+        node = super().streaming(*arguments)
         self.context = context
         return node
 

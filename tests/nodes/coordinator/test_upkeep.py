@@ -21,12 +21,12 @@ from elanus.model.requests import CollectionRequest, CompactionState, CompactReq
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import CompactionStatus
 from elanus.nodes import task_cost
-from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.node import DataNode
 from elanus.testing.fakes.virtual_time import run as run_virtual
 from elanus.testing.harness.standalone import Options, World
 from tests.containment.stores import disk_of, path_of
 from tests.nodes.node_calls import Client, rows, run
+from tests.support.role_parts import new_task_memory
 
 INDEXED_ROWS = 1100
 
@@ -234,7 +234,7 @@ def test_the_indexes_of_a_flush_wait_for_no_merge(short_s_max: float, monkeypatc
 def test_merges_leave_memory_for_first_indexes_and_start_in_order() -> None:
     async def main(runtime: Any) -> None:
         clock = runtime.clock
-        memory, started_s = TaskMemory(clock, MemoryBudget(1000, clock)), {}
+        memory, started_s = new_task_memory(clock, MemoryBudget(1000, clock)), {}
         origin_s = clock.monotonic_s()
 
         async def task(name: str, size_bytes: int, *, is_urgent: bool = False) -> None:

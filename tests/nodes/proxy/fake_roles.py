@@ -73,6 +73,7 @@ from elanus.nodes.protocols.contracts import (
 )
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_reads_singly
 from elanus.nodes.proxy.proxy import Proxy
+from tests.support.role_parts import new_proxy
 
 
 class StillClock:
@@ -592,7 +593,7 @@ class Bench:
         runtime = Runtime(clock=self.clock, random=self.random, tasks=self.tasks, compute=None, files=None)  # type: ignore[arg-type]
         self.nodes = {1: self.node}
         self.services = Services(runtime)
-        self.proxy = Proxy(runtime, self.coordinator, self.nodes, services=self.services)
+        self.proxy = new_proxy(runtime, self.coordinator, self.nodes, self.services)
         self.coordinator.proxies.append(self.proxy)
 
     def rows(self) -> int:

@@ -24,7 +24,6 @@ from elanus.model.reads import ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, SegmentLoad, SegmentRead
 from elanus.nodes.query.node import QueryNode
 from elanus.objects.cache import CachedObjectStore, CacheLimits
@@ -37,6 +36,7 @@ from elanus.segment.formats.storage import SegmentDestination, write_segment
 from elanus.testing.fakes.disk import ForgettingDisk
 from elanus.testing.fakes.virtual_time import run
 from tests.nodes.query.test_cold_fields import MB, TRIP_S, Cost, SlowBucket
+from tests.support.role_parts import new_data_node
 from tests.support.small_blocks import shrink_blocks
 
 pytestmark = pytest.mark.slow
@@ -99,7 +99,7 @@ def build_segments(index_type: str, metric: str, has_nulls: bool) -> tuple[dict[
             task = BuildTask(
                 vchannel="v", collection_id=1, entry=entry, definition=definition, schema=SCHEMA, token="t"
             )
-            entries.append(msgspec.structs.replace(entry, indexes=(await DataNode(runtime, store, 1).build(task),)))
+            entries.append(msgspec.structs.replace(entry, indexes=(await new_data_node(runtime, store).build(task),)))
         return {key: await store.get(key) for key in await store.list("")}, tuple(entries)
 
     return run(build)

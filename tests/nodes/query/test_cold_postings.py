@@ -26,7 +26,6 @@ from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.segment import SegmentEntry
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.types import DataType
-from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask
 from elanus.objects.cache import CacheLimits
 from elanus.objects.memory import MemoryObjectStore
@@ -36,6 +35,7 @@ from elanus.testing.fakes.disk import ForgettingDisk
 from elanus.testing.fakes.virtual_time import run
 from elanus.text.fields import field_analyzer
 from tests.nodes.query.test_cold_fields import MB, Cost, Nodes
+from tests.support.role_parts import new_data_node
 
 pytestmark = pytest.mark.extended
 
@@ -85,7 +85,7 @@ def write_segments() -> tuple[dict[str, bytes], tuple[SegmentEntry, ...]]:
             entry = await write_segment(runtime, store, draw_rows(number), SCHEMA, destination)
             task = BuildTask(vchannel="v", collection_id=1, entry=entry, definition=BM25, schema=SCHEMA, token="t")
             indexes = [
-                await DataNode(runtime, store, 1).build(replace(task, definition=index)) for index in definitions
+                await new_data_node(runtime, store).build(replace(task, definition=index)) for index in definitions
             ]
             entries.append(replace(entry, indexes=tuple(indexes)))
         keys = set(await store.list("")) - {entry.vectors[TERMS].key for entry in entries}

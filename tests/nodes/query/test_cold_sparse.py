@@ -40,6 +40,7 @@ from elanus.testing.fakes.virtual_time import run
 from tests.index.absent_bytes import AbsentBytes
 from tests.nodes.query import test_cold_fields
 from tests.nodes.query.test_cold_fields import SlowBucket
+from tests.support.role_parts import new_data_node
 from tests.support.small_blocks import shrink_blocks
 
 pytestmark = pytest.mark.slow
@@ -92,7 +93,7 @@ def build_store(has_nulls: bool, has_checksums: bool) -> tuple[dict[str, bytes],
                 vchannel="v", collection_id=1, entry=entry, definition=definition, schema=SCHEMA, token="t"
             )
             with mock.patch.object(data_node, "has_blocks", registry.has_blocks if has_checksums else lambda _: False):
-                index = await data_node.DataNode(runtime, store, 1).build(task)
+                index = await new_data_node(runtime, store).build(task)
             entries.append(msgspec.structs.replace(entry, indexes=(index,)))
         return {key: await store.get(key) for key in await store.list("")}, tuple(entries)
 

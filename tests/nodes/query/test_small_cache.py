@@ -24,7 +24,6 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.coordinator.status.placement import warn_of_caches
-from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, SegmentLoad, SegmentRead
 from elanus.nodes.query.node import QueryNode
 from elanus.objects.cache import CachedObjectStore, CacheLimits
@@ -39,6 +38,7 @@ from elanus.testing.fakes.virtual_time import run
 from tests.nodes.query import test_cold_fields
 from tests.nodes.query.test_cold_fields import SlowBucket
 from tests.support.embeddings import read_demo_embeddings
+from tests.support.role_parts import new_data_node
 from tests.support.small_blocks import shrink_blocks
 
 pytestmark = pytest.mark.slow
@@ -85,7 +85,7 @@ def build_store(distribution: Distribution) -> tuple[Any, dict[str, bytes], tupl
             task = BuildTask(
                 vchannel="v", collection_id=1, entry=entry, definition=definition, schema=SCHEMA, token="t"
             )
-            entries.append(msgspec.structs.replace(entry, indexes=(await DataNode(runtime, store, 1).build(task),)))
+            entries.append(msgspec.structs.replace(entry, indexes=(await new_data_node(runtime, store).build(task),)))
         return data, {key: await store.get(key) for key in await store.list("")}, tuple(entries)
 
     return run(build)

@@ -159,7 +159,7 @@ def test_stored_text_gets_an_analyzer_with_its_files() -> None:
         await client.insert([{"id": 1, "text": "", "title": "Foxes skip"}])
         await client.flush()
         await client.insert([{"id": 2, "text": "", "title": "a fox"}])
-        await world.process.proxy.file_resources.objects.put("import/stop.txt", b"skip\n")
+        await world.process.objects.put("import/stop.txt", b"skip\n")
         resource = FileResource("stop", "import/stop.txt")
         await world.proxy.add_file_resource(resource)
         stop = {"type": "stop", "stop_words_file": {"type": "remote", "resource_name": "stop", "file_name": "stop.txt"}}

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from elanus.base.limits import TIMESTAMP_WINDOW_MS
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.events import QUIET
 from elanus.meta.catalog import elected
 from elanus.meta.store import Put
 from elanus.model.timestamp import compose, physical_ms
@@ -67,7 +68,7 @@ def test_windows_are_monotonic_when_clock_goes_back() -> None:
         guard = elected(1)
         meta = open_memory(runtime)
         await meta.transact((), (Put(guard.key, b""),))
-        oracle = TimestampOracle(meta, clock, guard)
+        oracle = TimestampOracle(meta, clock, guard, QUIET)
         await oracle.start()
         last = Range(0, 0)
         for skew_ms in (0, 5000, -20_000, -10_000, 7000):

@@ -370,8 +370,8 @@ class Unconditional(Flusher):
 class Unconditioned(StreamingNode):
     """Flushes with `Unconditional`."""
 
-    def connect(self, *arguments: Any) -> None:
-        super().connect(*arguments)
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
         self._flusher.__class__ = Unconditional
         storage = self._flusher._storage
         self._flusher._storage = replace(storage, meta=Confident(storage.meta))
@@ -387,8 +387,8 @@ class Disowned(Flusher):
 class Unowned(StreamingNode):
     """Flushes with `Disowned`."""
 
-    def connect(self, *arguments: Any) -> None:
-        super().connect(*arguments)
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
         self._flusher.__class__ = Disowned
 
 

@@ -28,7 +28,7 @@ from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, FencedError, UnavailableError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
-from elanus.base.telemetry.events import QUIET, Events
+from elanus.base.telemetry.events import Events
 from elanus.meta.local import Journal, LocalMetaStore
 from elanus.meta.records import ELECTION, PCHANNELS
 from elanus.meta.state import State
@@ -150,9 +150,7 @@ class _BucketJournal:
         await self._log.truncate(METADATA_CHANNEL, checkpoint.position)
 
 
-async def open_metadata(
-    runtime: Runtime, bucket: ObjectStore, claim: TermClaim, events: Events = QUIET
-) -> BucketMetaStore:
+async def open_metadata(runtime: Runtime, bucket: ObjectStore, claim: TermClaim, events: Events) -> BucketMetaStore:
     """Fence the previous server's journal, and replay it. Raises CorruptedError, naming the object."""
     checkpoint = await _read_checkpoint(bucket, await _find_checkpoint(bucket))
     state = State(checkpoint.items, checkpoint.revision)

@@ -40,7 +40,7 @@ from elanus.nodes.protocols.spill import SpillingTransport
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.query.node import QueryNode
-from elanus.nodes.streaming.node import StreamingNode
+from elanus.nodes.streaming.node import StreamingNode, StreamingPeers
 from elanus.nodes.streaming.replication import ReplicationPeers
 from elanus.objects.cache import CachedObjectStore
 from elanus.wal.log import AppendProbingLog, BrokeredLog
@@ -162,7 +162,9 @@ class ClusterProcess:
 
     def _active(self, retry_timeout_s: float) -> Coordinator:
         runtime = self._context.runtime
-        return active_coordinator(runtime.clock, self._context.meta, self._transport, retry_timeout_s, runtime.tasks)
+        return active_coordinator(
+            runtime.clock, self._context.meta, self._transport, retry_timeout_s, tasks=runtime.tasks
+        )
 
     @property
     def _has_wal_in_store(self) -> bool:
@@ -191,9 +193,9 @@ class ClusterProcess:
                 self.coordinator = self._roles.coordinator(peers, adopts=True)
                 return {Coordinator: self.coordinator}
             case "streaming":
-                self.streaming = self._roles.streaming(self.node_id)
                 coordinator = self._active(RETRY_DEADLINE_S)
-                self.streaming.connect(coordinator, peers.query, self._replication_peers(), self._is_remote)
+                called = StreamingPeers(coordinator, peers.query, self._replication_peers(), self._is_remote)
+                self.streaming = self._roles.streaming(self.node_id, called)
                 return {Streaming: self.streaming, Replication: self.streaming.replication_service, Draining: self}
             case "query":
                 self.query = self._roles.query()

@@ -297,7 +297,7 @@ class Node:
     async def degraded(self) -> list[str]:
         """Return the cluster's conditions at a proxy or the active coordinator, and a streaming node's own."""
         process = self.process
-        if process.proxy is not None and process.proxy.files is not None:
+        if process.proxy is not None:
             return await self._host.condition_lines(process.proxy.files)
         if process.coordinator is not None and process.coordinator.is_started:
             return await self._host.condition_lines(cast("Coordinator", process.coordinator))

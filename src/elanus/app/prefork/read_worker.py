@@ -21,12 +21,14 @@ from elanus.app.server.roles import ProcessContext, Roles
 from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.errors import ReplyLostError, UnavailableError
 from elanus.link.transport import Link, StreamTransport
+from elanus.nodes.cluster.replica_choice import no_zones
 from elanus.nodes.protocols.contracts import Coordinator, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.read_workers.protocol import Primary, PrimaryModels, WorkerMetrics
 from elanus.nodes.read_workers.worker import LocalFirstReads, PrimaryLog, PrimaryMeta, ReadReports
+from elanus.nodes.streaming.node import StreamingPeers
 from elanus.nodes.streaming.read_worker import ReadWorkerStreamingNode
 from elanus.objects.posix import open_posix
 
@@ -58,11 +60,10 @@ class ReadWorkerRoles:
         roles.context = replace(roles.context, take_tokens=self._primary.take_tokens, primary_models=models)
         roles.streaming_kind = ReadWorkerStreamingNode
         coordinator = transport.connect(address, Coordinator)
-        streaming = roles.streaming(0)
+        self.query = roles.query()
+        streaming = roles.streaming(0, StreamingPeers(coordinator, {OWNER_ID: self.query}, None, no_zones))
         assert isinstance(streaming, ReadWorkerStreamingNode)
         self.streaming = streaming
-        self.query = roles.query()
-        streaming.connect(coordinator, {OWNER_ID: self.query})
         self._reports = ReadReports(roles.context.runtime, self._primary, name, streaming.take_used_shards)
         owner = transport.connect(address, Streaming)
         nearest = cast("Streaming", LocalFirstReads(streaming, owner, self._reports.note_forwarded))

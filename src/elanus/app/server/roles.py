@@ -53,7 +53,7 @@ from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.limits import StreamingLimits
-from elanus.nodes.streaming.node import StreamingNode
+from elanus.nodes.streaming.node import StreamingNode, StreamingPeers
 from elanus.objects.cache import CachedObjectStore
 from elanus.objects.export_locations import ExportLocations
 from elanus.objects.import_sources import ImportSources
@@ -135,7 +135,7 @@ class AllRoles:
     coordinator: CoordinatorRole
     proxy: Proxy
     known_coordinator: Coordinator
-    set_unattended: Callable[[bool], None] = lambda _: None
+    set_unattended: Callable[[bool], None]
 
 
 class Roles:
@@ -211,8 +211,7 @@ class Roles:
             context.runtime, context.objects, config, partial(open_import_source, context.runtime, os.environ)
         )
 
-    def streaming(self, node_id: int) -> StreamingNode:
-        """Create a streaming node, on which `connect` must still be called."""
+    def streaming(self, node_id: int, peers: StreamingPeers) -> StreamingNode:
         context = self.context
         settings = context.settings
         storage = Storage(
@@ -244,7 +243,7 @@ class Roles:
         )
         if settings.storage.read_only:  # A flush would only copy rows within memory.
             limits = msgspec.structs.replace(limits, growing_idle_s=NEVER_S, log_age_s_max=NEVER_S)
-        node = self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
+        node = self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events, peers)
         self.monitor.warners.append(node.warn_of_wal)
         return node
 
@@ -268,8 +267,9 @@ class Roles:
 
     def data(self) -> DataNode:
         context = self.context
-        node = self.data_kind(context.runtime, context.objects, context.building_threads, self.services)
-        node.importer.sources = self.import_sources
+        node = self.data_kind(
+            context.runtime, context.objects, context.building_threads, self.services, self.import_sources
+        )
         self.monitor.built_rows = node.built_rows
         self.monitor.warners.append(node.warn_of_memory)
         return node
@@ -379,9 +379,9 @@ class Roles:
     # --- all in one process -----------------------------------------------------------------------------------------
     def build_all(self, node_id: int, query_count: int = 1, boundary: RoleBoundary = no_boundary) -> AllRoles:
         """Create one of each role under `node_id`, and further query nodes under the following ids."""
-        streaming, data = self.streaming(node_id), self.data()
+        data = self.data()
         query = {number: self.query() for number in range(node_id, node_id + query_count)}
-        known_streaming = {node_id: boundary(streaming, Streaming)}
+        known_streaming: dict[int, Streaming] = {}
         known_query = {number: boundary(node, Query) for number, node in query.items()}
         known_proxies: dict[int, ProxyCache] = {}
         known_data = {node_id: boundary(self.journaled(data), Data)}
@@ -396,7 +396,8 @@ class Roles:
         )
         coordinator = self.coordinator(peers, adopts=False)
         known_coordinator = sole_coordinator(self.context.runtime.clock, boundary(coordinator, Coordinator))
-        streaming.connect(known_coordinator, known_query)
+        streaming = self.streaming(node_id, StreamingPeers(known_coordinator, known_query, None, no_zones))
+        known_streaming[node_id] = boundary(streaming, Streaming)
         proxy = self.proxy(known_coordinator, known_streaming, is_in_cluster=False)
         known_proxies[node_id] = boundary(proxy, ProxyCache)
         return AllRoles(streaming, query, data, coordinator, proxy, known_coordinator, self.set_unattended)

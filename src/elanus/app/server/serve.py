@@ -136,7 +136,7 @@ async def until_end_of_input() -> None:
         transport.close()
 
 
-def warn_of_open_port(host: str, *, is_guarded: bool = False) -> None:
+def warn_of_open_port(host: str, *, is_guarded: bool) -> None:
     """Warn if other machines can reach the port without authenticating."""
     if not is_guarded and not is_loopback(host):
         write_error(

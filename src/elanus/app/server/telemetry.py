@@ -77,7 +77,7 @@ class Telemetry:
         events: Events,
         settings: Settings,
         metrics: ServerMetrics,
-        identify: Callable[[], ProcessIdentity] = ProcessIdentity,
+        identify: Callable[[], ProcessIdentity],
     ) -> None:
         self.identify = identify
         self._runtime = runtime

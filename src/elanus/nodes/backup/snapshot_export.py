@@ -55,9 +55,9 @@ class Export:
     """
 
     def __init__(
-        self, runtime: Runtime, objects: ObjectStore, location: ExportLocation, written_keys: set[str] | None = None
+        self, runtime: Runtime, objects: ObjectStore, location: ExportLocation, written_keys: set[str]
     ) -> None:
-        self._written_keys = set() if written_keys is None else written_keys
+        self._written_keys = written_keys
         self._runtime = runtime
         self._objects = objects
         self._location = location

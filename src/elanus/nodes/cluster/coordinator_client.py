@@ -55,7 +55,7 @@ class _LeaderClient:
     """Implements `contracts.Coordinator` by forwarding each call to the leader, with retries."""
 
     def __init__(
-        self, clock: Clock, meta: MetaStore, transport: Transport, retry_timeout_s: float, tasks: Tasks | None
+        self, clock: Clock, meta: MetaStore, transport: Transport, retry_timeout_s: float, tasks: Tasks
     ) -> None:
         self._clock = clock
         self._tasks = tasks
@@ -95,8 +95,6 @@ class _LeaderClient:
             self._found = None
 
     async def _call_while_leading(self, leader: _Leader, request: Callable[[], Awaitable[Any]]) -> Any:
-        if self._tasks is None:
-            return await request()
         return await hedge(self._tasks, (request, partial(self._watch_election, leader.address)), LATE_S, retriable=())
 
     async def _watch_election(self, address: str) -> None:
@@ -121,9 +119,10 @@ def active_coordinator(
     meta: MetaStore,
     transport: Transport,
     retry_timeout_s: float = RETRY_DEADLINE_S,
-    tasks: Tasks | None = None,
+    *,
+    tasks: Tasks,
 ) -> Coordinator:
-    """Return a client that follows the active coordinator across failovers. Noticing a pause needs `tasks`."""
+    """Return a client that follows the active coordinator across failovers."""
     return cast("Coordinator", _LeaderClient(clock, meta, transport, retry_timeout_s, tasks))
 
 

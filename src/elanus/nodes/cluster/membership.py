@@ -282,10 +282,10 @@ class Registration:
         runtime: Runtime,
         meta: MetaStore,
         record: NodeRecord,
-        lease_s: float = LEASE_S,
-        protocol: ClusterProtocol | None = None,
+        lease_s: float,
+        protocol: ClusterProtocol,
     ) -> None:
-        self._protocol = protocol or ClusterProtocol()
+        self._protocol = protocol
         self._runtime = runtime
         self._meta = meta
         self._lease_s = lease_s

@@ -78,11 +78,9 @@ class Parts(NamedTuple):
 
 
 class ReplicaChooser:
-    """Tracks one process's calls to the `members` of a role. Without `tasks`, nothing is hedged."""
+    """Tracks one process's calls to the `members` of a role."""
 
-    def __init__(
-        self, clock: Clock, tasks: Tasks | None, members: Collection[int], is_remote: IsRemote = no_zones
-    ) -> None:
+    def __init__(self, clock: Clock, tasks: Tasks, members: Collection[int], is_remote: IsRemote = no_zones) -> None:
         self._is_remote = is_remote
         self._clock = clock
         self._tasks = tasks
@@ -135,8 +133,6 @@ class ReplicaChooser:
         if len(nodes_of(ids[0])) == 1:
             return [await call(node_id, ids)]
         at_chosen = partial(self._measure, node_id, ids, call, retriable)
-        if self._tasks is None:
-            return await at_chosen()
         self._budget.note_call()
         delay_s = max(HEDGE_DELAY_S_MIN, LATE * (self._budget.usual_s or FIRST_LATENCY_S))
         attempts = at_chosen, partial(self._read_elsewhere, parts, call, retriable)

@@ -32,7 +32,7 @@ ROUNDING_MS: Final = 1
 class TimestampOracle:
     """Allocates timestamp windows that start at the current time and extend slightly into the future."""
 
-    def __init__(self, meta: MetaStore, clock: Clock, guard: Compare, events: Events | None = None) -> None:
+    def __init__(self, meta: MetaStore, clock: Clock, guard: Compare, events: Events) -> None:
         self._events = events
         self._meta = meta
         self._clock = clock
@@ -94,11 +94,10 @@ class TimestampOracle:
         if ahead_ms <= ROUNDING_MS or (gaps := _add_gap(self._gaps, gap)) == self._gaps:
             return
         self._gaps = gaps
-        if self._events is not None:
-            if has_stepped or ahead_ms > CLOCK_WAIT_MS_MAX:
-                self._events.warning("clock.behind_timestamps", until=format_time(gap.end_ms))
-            else:
-                self._events.info("clock.behind_timestamps", until=format_time(gap.end_ms))
+        if has_stepped or ahead_ms > CLOCK_WAIT_MS_MAX:
+            self._events.warning("clock.behind_timestamps", until=format_time(gap.end_ms))
+        else:
+            self._events.info("clock.behind_timestamps", until=format_time(gap.end_ms))
 
     async def wait_for_clock(self) -> None:
         """Wait until timestamps tell the time again. A new leader starts at the bound, which is seconds ahead."""

@@ -32,11 +32,10 @@ class CoordinatorContext:
     objects: ObjectStore
     events: Events
     export_locations: ExportLocations
+    protocol: ClusterProtocol
+    import_sources: ImportSources
     fencing_token: FencingToken = NOT_ELECTED
     recent_heads: RecentHeads = field(default_factory=RecentHeads)
-    protocol: ClusterProtocol = field(default_factory=ClusterProtocol)
-    import_sources: ImportSources | None = None
-    """None allows only the own object store."""
 
     @property
     def manifests(self) -> Manifests:

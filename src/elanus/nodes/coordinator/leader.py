@@ -21,7 +21,6 @@ from elanus.base.errors import (
     FencedError,
     is_transient,
 )
-from elanus.base.limits import OPEN_SHARDS_MAX
 from elanus.base.lru import LruCache
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
@@ -108,12 +107,12 @@ class LeaderLimits:
 
     background: BackgroundLimits
     pchannel_count: int
-    adopts: bool = False
-    storage: StorageQuotas = field(default_factory=dict)
-    scrub: ScrubLimits = field(default_factory=ScrubLimits)
-    counts: CountLimits = field(default_factory=CountLimits)
-    runs_jobs: bool = True
-    open_shards_max: int = OPEN_SHARDS_MAX
+    adopts: bool
+    storage: StorageQuotas
+    scrub: ScrubLimits
+    counts: CountLimits
+    runs_jobs: bool
+    open_shards_max: int
 
 
 @dataclass(slots=True)

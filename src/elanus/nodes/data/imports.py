@@ -83,10 +83,11 @@ class Importer:
         services: Services,
         memory: TaskMemory,
         threads: int,
+        sources: ImportSources,
     ) -> None:
         self._runtime = runtime
         self._objects = objects
-        self.sources = ImportSources(runtime, objects)
+        self.sources = sources
         self._services = services
         self._memory = memory
         self._buffer_bytes = min(BUFFER_BYTES_MAX, runtime.memory.limit_bytes // MEMORY_PARTS or BUFFER_BYTES_MAX)

@@ -18,7 +18,7 @@ from elanus.base.errors import TooLargeError
 from elanus.base.limits import MIB
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer, MemoryBudget
 from elanus.base.runtime.interfaces import Clock
-from elanus.base.telemetry.events import QUIET, Events
+from elanus.base.telemetry.events import Events
 from elanus.model.status import StatusWarning
 
 POLL_S: Final = 1.0
@@ -49,9 +49,7 @@ class _WaitingTask:
 class TaskMemory:
     """Reserves memory for index builds, compactions and imports."""
 
-    def __init__(
-        self, clock: Clock, budget: MemoryBudget, *, events: Events = QUIET, on_wait: Callable[[], None] = lambda: None
-    ) -> None:
+    def __init__(self, clock: Clock, budget: MemoryBudget, *, events: Events, on_wait: Callable[[], None]) -> None:
         """`on_wait` is called whenever a task finds that it does not fit."""
         self._on_wait = on_wait
         self._clock = clock

@@ -58,7 +58,7 @@ class CallAdmission:
     """Enforces denials and quotas. `part`/`WHOLE_LIMIT` is this proxy's share, 0 until the coordinator sets it."""
 
     def __init__(
-        self, clock: Clock, cache: CollectionCache, limits: QuotaLimits, take_tokens: TakeTokens | None = None
+        self, clock: Clock, cache: CollectionCache, limits: QuotaLimits, take_tokens: TakeTokens | None
     ) -> None:
         """With `take_tokens`, the proxy uses those buckets instead of its share."""
         self._clock = clock
@@ -121,10 +121,10 @@ class CallAdmission:
 
 
 async def admit_rows(
-    row_security: RowSecurity | None, entry: CollectionEntry, request: CollectionRequest, action: RowAction | None
+    row_security: RowSecurity, entry: CollectionEntry, request: CollectionRequest, action: RowAction | None
 ) -> AdmittedEntry:
     """Return the entry under the row policies of the request's principal. Raises as `RowSecurity.restrict` does."""
-    if entry.is_protected and isinstance(request, RowRequest) and row_security is not None:
+    if entry.is_protected and isinstance(request, RowRequest):
         entry = await row_security.restrict(entry, request, action)
     return AdmittedEntry(entry)
 

@@ -80,7 +80,7 @@ class CollectionEntry(RowRules):
         "window_max",
     )
 
-    def __init__(self, view: CollectionView, services: Services, *, checks_plans: bool = False) -> None:
+    def __init__(self, view: CollectionView, services: Services, *, checks_plans: bool) -> None:
         description = view.description
         super().__init__(description.schema, description.properties, services.limits)
         self.view = view

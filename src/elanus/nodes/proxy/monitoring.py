@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.telemetry.events import QUIET
 from elanus.model.collection_pages import ALL_COLLECTIONS, CollectionPage
 from elanus.model.recall import RecallReport
 from elanus.model.requests import CollectionRequest
@@ -35,12 +34,12 @@ class MonitoringCalls:
     """Implements `protocols.monitoring.Monitoring`. `process` is the monitor of the proxy's own process."""
 
     def __init__(
-        self, runtime: Runtime, coordinator: Coordinator, cache: CollectionCache, process: ProcessMonitor | None = None
+        self, runtime: Runtime, coordinator: Coordinator, cache: CollectionCache, process: ProcessMonitor
     ) -> None:
         self._runtime = runtime
         self._coordinator = coordinator
         self._cache = cache
-        self.process = process or ProcessMonitor(runtime.memory, QUIET)
+        self.process = process
 
     async def status_report(self, page: CollectionPage = ALL_COLLECTIONS) -> StatusReport:
         try:

@@ -19,7 +19,7 @@ from elanus.model.requests import (
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
-from elanus.nodes.cluster.replica_choice import IsRemote, no_zones
+from elanus.nodes.cluster.replica_choice import IsRemote
 from elanus.nodes.protocols.contracts import (
     Coordinator,
     Frontend,
@@ -45,7 +45,7 @@ from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.recall.monitor import RecallSampling
 from elanus.nodes.proxy.row_security import RowSecurity
-from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S, ShardRouter
+from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.status import ServerStatus
 from elanus.nodes.proxy.write_ids import WriteIdSource
 from elanus.nodes.proxy.writes.flush import Flusher
@@ -55,14 +55,14 @@ from elanus.nodes.proxy.writes.upsert import Upserter
 from elanus.nodes.proxy.writes.writer import Writer
 from elanus.objects.store import ObjectStore
 from elanus.quotas.limiter import TakeTokens
-from elanus.quotas.rates import NO_LIMITS, QuotaLimits
+from elanus.quotas.rates import QuotaLimits
 
 
 class Proxy(Frontend, ProxyCache):
     """Serves clients. Each call of `Frontend` is bound to the one service that defines it, or is forwarded.
 
-    `streaming_nodes` maps node ids to streaming nodes and may change while the proxy runs. `objects` enables the
-    backup API and file resources. `monitor` is that of the proxy's process. `protocol` is that of its cluster, if any.
+    `streaming_nodes` maps node ids to streaming nodes and may change while the proxy runs. `monitor` and
+    `protocol` are those of its process. `take_tokens` is None unless read workers share the token buckets.
     """
 
     def __init__(
@@ -70,28 +70,27 @@ class Proxy(Frontend, ProxyCache):
         runtime: Runtime,
         coordinator: Coordinator,
         streaming_nodes: Mapping[int, Streaming],
-        retry_timeout_s: float = RETRY_DEADLINE_S,
-        limits: QuotaLimits = NO_LIMITS,
-        services: Services | None = None,
+        retry_timeout_s: float,
+        limits: QuotaLimits,
+        services: Services,
         *,
-        objects: ObjectStore | None = None,
-        monitor: ProcessMonitor | None = None,
-        recall_sampling: RecallSampling | None = None,
-        is_remote: IsRemote = no_zones,
+        objects: ObjectStore,
+        monitor: ProcessMonitor,
+        recall_sampling: RecallSampling,
+        is_remote: IsRemote,
         protocol: ClusterProtocol,
         is_in_cluster: bool,
-        checks_plans: bool = False,
-        keeps_stale_policy: bool = False,
-        take_tokens: TakeTokens | None = None,
+        checks_plans: bool,
+        keeps_stale_policy: bool,
+        take_tokens: TakeTokens | None,
     ) -> None:
-        services = services or Services(runtime)
         self.runtime = runtime
         self.protocol = protocol
         """Its `active` version says what every other process can read."""
         self.is_in_cluster = is_in_cluster
         """Whether its streaming nodes are in other processes."""
         self.access = PolicyCache(runtime.clock, coordinator, outlives_refresh=keeps_stale_policy)
-        self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
+        self.files = StoredFiles(runtime, coordinator, objects)
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks, checks_plans=checks_plans)
         self._admission = CallAdmission(runtime.clock, cache, limits, take_tokens)
         self.row_security = RowSecurity(runtime, coordinator)

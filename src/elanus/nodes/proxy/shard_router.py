@@ -56,7 +56,7 @@ from elanus.model.errors import (
 )
 from elanus.model.requests import CollectionRequest
 from elanus.model.row_policies import RowAction
-from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser, no_zones
+from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
 from elanus.nodes.proxy.admission import admit_rows, keep_admission
 from elanus.nodes.proxy.cache import CollectionCache
@@ -100,15 +100,16 @@ class ShardRouter:
         clock: Clock,
         cache: CollectionCache,
         nodes: Mapping[int, Streaming],
-        retry_timeout_s: float = RETRY_DEADLINE_S,
-        tasks: Tasks | None = None,
-        is_remote: IsRemote = no_zones,
+        retry_timeout_s: float,
+        tasks: Tasks,
+        is_remote: IsRemote,
         *,
-        write_ids: WriteIdSource | None = None,
-        row_security: RowSecurity | None = None,
+        write_ids: WriteIdSource | None,
+        row_security: RowSecurity,
     ) -> None:
         self._tasks = tasks
         self._write_ids = write_ids
+        """None if the streaming nodes are in this server, so that no write is sent twice."""
         self._row_security = row_security
         self._clock = clock
         self._retry_deadline_s = retry_timeout_s
@@ -286,7 +287,6 @@ class ShardRouter:
 
     async def _call_owner(self, request: CollectionRequest, entry: AdmittedEntry, write: ShardWrite) -> WriteReply:
         """Send a write. Raises ReplyLostError once the shard has another owner, since a paused one never replies."""
-        assert self._tasks is not None
         shard = route_of(entry, write)
 
         async def watch_owner() -> WriteReply:

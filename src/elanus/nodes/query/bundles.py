@@ -97,7 +97,7 @@ class BundleCache:
         self,
         runtime: Runtime,
         pin: Callable[[Sequence[SealedSegment]], AbstractContextManager[None]],
-        cache: DerivedCache | None = None,
+        cache: DerivedCache,
     ) -> None:
         self._runtime = runtime
         self._pin = pin
@@ -105,7 +105,7 @@ class BundleCache:
         self.has_codes = True
         """Whether dense vectors get an interim index, as those of a growing segment do."""
         self._bytes_max = min(BYTES_MAX, runtime.memory.limit_bytes // MEMORY_SHARE or BYTES_MAX)
-        self._cache = cache or DerivedCache()
+        self._cache = cache
         self._keys: WeakKeyDictionary[SealedSegment, Key] = WeakKeyDictionary()
         """For each bundled segment, the cache key of the last bundle that included it."""
         self._spent_us = LruCache[str, float](SHARDS_MAX)

@@ -65,7 +65,7 @@ class ResidencyMonitor:
         process_bytes_max: int,
         disk_cache_bytes: Callable[[], float],
         on_change: Callable[[], None],
-        list_small_parts: Callable[[], Sequence[Bytes]] = tuple,
+        list_small_parts: Callable[[], Sequence[Bytes]],
     ) -> None:
         self._runtime = runtime
         self._segments = segments

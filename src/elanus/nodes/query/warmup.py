@@ -53,7 +53,7 @@ class Warmer:
         runtime: Runtime,
         loaded: LoadedSegments,
         interim_indexes: InterimIndexes,
-        index_files: IndexFiles | None = None,
+        index_files: IndexFiles,
     ) -> None:
         self._runtime = runtime
         self._loaded = loaded
@@ -214,8 +214,7 @@ class Warmer:
         await files.open_sparse([file for file in files.all if file.ref in indexes])
         due = self._due(files, entry, load, Warmup.SYNC)
         await files.warm(sorted(due, key=lambda file: file.ref not in indexes))  # Indexes get the free space first.
-        if self._index_files is not None:
-            await self._index_files.verify(due)
+        await self._index_files.verify(due)
 
     async def _build_interims(self, segment: SealedSegment, files: CachedSegmentFiles, load: SegmentLoad) -> None:
         """Build temporary indexes for the segment's vector fields whose real index is not available.

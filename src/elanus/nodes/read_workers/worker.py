@@ -170,9 +170,7 @@ class ReadReports:
 class LocalFirstReads:
     """Implements `contracts.Streaming` by reading locally when possible and forwarding the rest to the primary."""
 
-    def __init__(
-        self, near: LocalStreamingNode, owner: Streaming, note_forwarded: Callable[[str], None] = lambda _: None
-    ) -> None:
+    def __init__(self, near: LocalStreamingNode, owner: Streaming, note_forwarded: Callable[[str], None]) -> None:
         for name in methods(Streaming):
             if not hasattr(self, name):
                 setattr(self, name, getattr(owner, name))

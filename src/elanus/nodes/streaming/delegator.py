@@ -79,10 +79,10 @@ class Delegator:
         execution: SegmentExecutor,
         interims: InterimBuilds,
         *,
-        replicas: ReplicaChooser | None = None,
-        segment_ratio: float = 0.0,
+        replicas: ReplicaChooser,
+        segment_ratio: float,
         followers_confirm: bool,
-        wait_view: Callable[[Shard], Coroutine[Any, Any, None]] = Shard.wait_view,
+        wait_view: Callable[[Shard], Coroutine[Any, Any, None]],
     ) -> None:
         """The delegators of one node share `replicas`. `followers_confirm`: whether the followers obey
         `Channel.check_confirmed`. `wait_view` also wakes a dormant collection."""
@@ -93,7 +93,7 @@ class Delegator:
         self._term_check = term_check
         self._nodes = nodes
         self._execution = execution
-        self.replicas = replicas or ReplicaChooser(runtime.clock, runtime.tasks, nodes)
+        self.replicas = replicas
         self.followers_confirm = followers_confirm
         self.services = ReadServices(
             runtime=runtime,

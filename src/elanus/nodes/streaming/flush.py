@@ -63,8 +63,8 @@ class Storage:
     meta: MetaStore
     objects: ObjectStore
     free_bytes: Callable[[], int]
-    crashes: CrashJournal | None = None
-    conditions: Callable[[], Iterable[Condition]] = tuple
+    crashes: CrashJournal
+    conditions: Callable[[], Iterable[Condition]]
     """What the process knows about the node's local storage; reported with the node's own conditions."""
 
 

@@ -48,7 +48,7 @@ class FlushPolicy:
         channels: OpenChannels,
         scheduler: FlushScheduler,
         truncator: WalTruncator,
-        roller: WalRoller | None = None,
+        roller: WalRoller,
     ) -> None:
         self._roller = roller
         self._runtime = runtime
@@ -73,7 +73,7 @@ class FlushPolicy:
         self._bound_wal(owned)
         self._bound_wal_objects(owned)
         self._bound_memory()
-        if owned.roll_timer is None and self._roller is not None:
+        if owned.roll_timer is None:
             self._roller.schedule(owned)
 
     def forget(self, shards: Iterable[Shard]) -> None:

@@ -28,7 +28,6 @@ from elanus.model.types import Metric
 from elanus.nodes.streaming.linking import GraphLinker
 from elanus.nodes.streaming.shard import Shard
 from elanus.segment.growing import GrowingReader, GrowingSegment
-from elanus.segment.interim_graphs import InterimGraphs
 from elanus.segment.interim_index import Head, InterimHeads, build_interim_head
 
 _SETTLED: Final = "needs no interim index"
@@ -40,24 +39,24 @@ _RECHECK_SHARE: Final = 16
 class InterimBuilds:
     """Starts and tracks the interim index builds of growing segments."""
 
-    def __init__(self, runtime: Runtime, events: Events, *, enabled: bool, linker: GraphLinker | None = None) -> None:
+    def __init__(self, runtime: Runtime, events: Events, *, enabled: bool, linker: GraphLinker) -> None:
         self._runtime = runtime
         self._events = events
         self._enabled = enabled
-        self._linker = linker or GraphLinker(runtime, events, InterimGraphs(), 1)
+        self._linker = linker
         self._sparse_searches = WeakKeyDictionary[GrowingSegment, dict[int, VectorQuery]]()
         """By field id, the last search that had a segment's postings built, without its queries."""
 
-    async def consider(self, readers: Sequence[GrowingReader], vector: VectorQuery, shard: Shard | None = None) -> None:
+    async def consider(self, readers: Sequence[GrowingReader], vector: VectorQuery, shard: Shard) -> None:
         """Start the builds that are worthwhile for this search. Called on every search of growing segments.
 
         A search that finds a segment without any index waits for the first build, which costs about thirty unindexed
-        searches. Only with their `shard` do the segments get graphs.
+        searches.
         """
         if not self._enabled:
             return
         for reader in _with_vectors(readers, vector):
-            slot = None if shard is None else self._linker.start_due(shard, reader, vector)
+            slot = self._linker.start_due(shard, reader, vector)
             if slot is not None and await self._linker.encode(slot, reader, vector.field_id):
                 continue
             vectors, heads = reader.vectors(vector.field_id), reader.segment.interim
@@ -79,13 +78,13 @@ class InterimBuilds:
             if self._begin(segment.interim, vectors, search):
                 self._start_build(segment.interim, vectors, search)
 
-    def are_due(self, readers: Sequence[GrowingReader], vector: VectorQuery, shard: Shard | None = None) -> bool:
+    def are_due(self, readers: Sequence[GrowingReader], vector: VectorQuery, shard: Shard) -> bool:
         """Return whether `consider` would start a build. Start the linking that is due, for which no search waits."""
         if not self._enabled:
             return False
         field_id = vector.field_id
         for reader in readers:
-            slot = None if shard is None else self._linker.start_due(shard, reader, vector)
+            slot = self._linker.start_due(shard, reader, vector)
             if slot is not None:
                 if not self._linker.encode_quickly(slot, reader, field_id):
                     return True

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 from math import isfinite
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -30,7 +30,7 @@ from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
 from elanus.model.status import StatusWarning
 from elanus.model.wal_records import DdlOperation, ShardChange
-from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser, no_zones
+from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.protocols.contracts import (
     Coordinator,
@@ -76,6 +76,15 @@ SEARCH_PAUSE_S_MAX: Final = 60.0
 """A shard counts as being searched for this long after a search."""
 
 
+class StreamingPeers(NamedTuple):
+    """Whom a streaming node calls. With `replication`, followers get records from a channel's owner, not the WAL."""
+
+    coordinator: Coordinator
+    query: Mapping[int, Query]
+    replication: ReplicationPeers | None
+    is_remote: IsRemote
+
+
 class StreamingNode:
     """Implements `contracts.Streaming`."""
 
@@ -89,52 +98,41 @@ class StreamingNode:
         execution: SegmentExecutor,
         limits: StreamingLimits,
         events: Events,
+        peers: StreamingPeers,
     ) -> None:
+        coordinator, nodes, replication, is_remote = peers
+        runtime, channels = storage.runtime, OpenChannels()
         self.node_id = node_id
         self._storage = storage
         self._log = log
         self._execution = execution
         self._limits = limits
         self._events = events
-        self._channels = OpenChannels()
+        self._channels = channels
         self.backpressure = Backpressure(storage, limits, self._channels)
         self.recovery = self.recovery_kind(storage, log, events)
         self._truncator = WalTruncator(storage, log, events)
         self._dropped = DroppedShards(storage, self._channels, self._truncator)
         self._loss_guard: WalLossGuard | None = None
         self._terms = HighestTerm()
-        self.replication_service = ReplicationService(storage.runtime.tasks, self._channels)
+        self.replication_service = ReplicationService(runtime.tasks, self._channels)
         self.host_conditions = storage.conditions
-        linker = GraphLinker(storage.runtime, events, execution.graphs, execution.threads)
-        self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes, linker=linker)
-
-    def connect(
-        self,
-        coordinator: Coordinator,
-        nodes: Mapping[int, Query],
-        replication: ReplicationPeers | None = None,
-        is_remote: IsRemote = no_zones,
-    ) -> None:
-        """Set the node's peers. Must be called before any channel is assigned.
-
-        They are no arguments of the constructor, since programs override `Roles.streaming` with its released
-        parameters. With `replication`, followers get records from a channel's owner instead of tailing the WAL.
-        """
+        linker = GraphLinker(runtime, events, execution.graphs, execution.threads)
+        self._interims = InterimBuilds(runtime, events, enabled=limits.interim_indexes, linker=linker)
         self._replication = replication
         self._coordinator = coordinator
         self._nodes = nodes
-        self._replicas = ReplicaChooser(self._storage.runtime.clock, self._storage.runtime.tasks, nodes, is_remote)
-        self._flusher = Flusher(self._storage, coordinator, self._limits.retention_ms)
-        runtime, channels = self._storage.runtime, self._channels
-        self._scheduler = FlushScheduler(runtime, channels, self._flusher, self._truncator, self._events)
-        self._roller = WalRoller(self._storage, self._limits, self._scheduler, self._truncator, self._events)
-        self._policy = FlushPolicy(runtime, self._limits, channels, self._scheduler, self._truncator, self._roller)
+        self._replicas = ReplicaChooser(runtime.clock, runtime.tasks, nodes, is_remote)
+        self._flusher = Flusher(storage, coordinator, limits.retention_ms)
+        self._scheduler = FlushScheduler(runtime, channels, self._flusher, self._truncator, events)
+        self._roller = WalRoller(storage, limits, self._scheduler, self._truncator, events)
+        self._policy = FlushPolicy(runtime, limits, channels, self._scheduler, self._truncator, self._roller)
         runtime.memory.track(Consumer.GROWING, channels.growing_bytes, self._policy.reclaim)
-        if isinstance(self._log, RestartableLog):
+        if isinstance(log, RestartableLog):
             self._loss_guard = WalLossGuard(
-                self._storage,
-                self._log,
-                self._events,
+                storage,
+                log,
+                events,
                 recovery=self.recovery,
                 flusher=self._flusher,
                 truncator=self._truncator,
@@ -145,13 +143,13 @@ class StreamingNode:
             self._flusher,
             self._policy,
             self._truncator,
-            self._limits,
+            limits,
             replication,
             self._loss_guard,
         )
-        self._ownership = ChannelOwnership(self.node_id, self._storage, self._log, self._events, channels, services)
+        self._ownership = ChannelOwnership(node_id, storage, log, events, channels, services)
         shard_services = ShardServices(coordinator, self.recovery, self._flusher, self._scheduler, self._policy)
-        self._cache = ShardCache(self._storage, self._events, channels, shard_services, self._limits.open_shards_max)
+        self._cache = ShardCache(storage, events, channels, shard_services, limits.open_shards_max)
 
     # --- ownership --------------------------------------------------------------------------------------------------
     async def assign(self, pchannel: str, term: int) -> None:

@@ -65,7 +65,7 @@ class ChannelServices(NamedTuple):
     truncator: WalTruncator
     limits: StreamingLimits
     replication: ReplicationPeers | None
-    loss_guard: WalLossGuard | None = None
+    loss_guard: WalLossGuard | None
     """Only for a WAL on a broker."""
 
 

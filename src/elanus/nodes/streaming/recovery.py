@@ -41,7 +41,7 @@ from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import ChangeKind, ChangeRecord, DdlRecord, Record
-from elanus.nodes.crash_journal import CrashJournal, JobCrashedError, StepJournal
+from elanus.nodes.crash_journal import JobCrashedError, StepJournal
 from elanus.nodes.streaming.channel import Channel, record_name
 from elanus.nodes.streaming.deferred_shard import DeferredShard, DormantShard
 from elanus.nodes.streaming.flush import Storage
@@ -73,7 +73,7 @@ class ChannelRecovery:
         self._storage = storage
         self._log = log
         self._events = events
-        self.crashes = storage.crashes or CrashJournal(storage.runtime)
+        self.crashes = storage.crashes
         self._budget = storage.runtime.memory
         self._replaying: list[Channel] = []
         """Channels that are not open yet, so that their rows are counted nowhere else."""

@@ -24,10 +24,12 @@ from elanus.base.errors import StorageError
 from elanus.base.limits import OPEN_SHARDS_MAX
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX
+from elanus.functions.contract import Services
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
+from elanus.objects.import_sources import ImportSources
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import SegmentExecutor
@@ -104,7 +106,7 @@ class Parts:
 
     def data(self, runtime: Runtime, objects: ObjectStore) -> DataNode:
         """Create the data node."""
-        return DataNode(runtime, objects, 1)
+        return DataNode(runtime, objects, 1, Services(runtime), ImportSources(runtime, objects))
 
     def leader(self, leader: Leader) -> Leader:
         """Wrap or replace the leader before it starts."""

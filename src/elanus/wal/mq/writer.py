@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractContextManager, aclosing, nullcontext
+from contextlib import AbstractContextManager, aclosing
 from typing import TYPE_CHECKING, Final
 
 from elanus.base.errors import FencedError, OutcomeUnknownError, StorageError
@@ -113,7 +113,7 @@ class BrokerWriter:
         found: tuple[Position, OpenReport],
         stored: Callable[[Position, Offset], None],
         *,
-        watch: Callable[[str], AbstractContextManager[object]] = nullcontext,
+        watch: Callable[[str], AbstractContextManager[object]],
     ) -> None:
         self._runtime = runtime
         self._pchannel = pchannel

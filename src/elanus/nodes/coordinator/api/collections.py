@@ -87,10 +87,10 @@ class CollectionDdl(Service):
         access: AccessControl,
         indexing: IndexService,
         views: QueryViews,
-        row_policies: RowPolicies | None = None,
+        row_policies: RowPolicies,
     ) -> None:
         super().__init__(ddl)
-        self._row_policies = row_policies or RowPolicies(ddl)
+        self._row_policies = row_policies
         self._access = access
         self._indexing = indexing
         self._views = views

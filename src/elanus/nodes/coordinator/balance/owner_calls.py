@@ -68,7 +68,7 @@ class OwnerCalls:
         reply: WriteReply = await self._owners.call_owner(pchannel_of(vchannel), lambda owner: owner.write(empty))
         return reply.timestamp
 
-    async def flush_deletes(self, vchannel: str, timestamp: int, *, with_rows: bool = False) -> bool:
+    async def flush_deletes(self, vchannel: str, timestamp: int, *, with_rows: bool) -> bool:
         """Return whether the shard's manifest has all deletes up to `timestamp`. If not, start a flush."""
         status = await self.status(vchannel)
         if not (with_rows or status.has_unflushed_deletes) or status.flushed_timestamp >= timestamp:

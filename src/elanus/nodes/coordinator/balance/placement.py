@@ -91,7 +91,7 @@ class Placement:
         peers: Peers,
         node_groups: GroupReconciler,
         term: int,
-        move_ended: Callable[[Move, ElanusError | None], None] = lambda *_: None,
+        move_ended: Callable[[Move, ElanusError | None], None],
     ) -> None:
         self._catalog = catalog
         self._owners = owners

@@ -20,7 +20,6 @@ from elanus.base.runtime.keyed_queue import KeyedQueue
 from elanus.meta.catalog import elected
 from elanus.meta.manifests import CommitResult, EditRefusal, ShardEdit
 from elanus.meta.records import Collection, CollectionState, PastDefinition
-from elanus.model.erasure import DEADLINE_S
 from elanus.model.properties import AUTO_COMPACTION_PROPERTY, is_enabled
 from elanus.model.schema import FunctionSchema
 from elanus.model.segment import Manifest
@@ -57,12 +56,12 @@ class BackgroundLimits(msgspec.Struct, frozen=True):
 
     segment_bytes_max: int
     retention_ms: int
-    compacts: bool = True
-    merge_count_min: int = 4
-    deleted_ratio_min: float = 0.2
+    compacts: bool
+    merge_count_min: int
+    deleted_ratio_min: float
+    erasure_deadline_s: float
+    joins: bool
     index_rows_min: int = INDEX_ROWS_MIN
-    erasure_deadline_s: float = DEADLINE_S
-    joins: bool = False
 
 
 class TaskKind(Enum):
@@ -139,7 +138,7 @@ class BackgroundTasks:
         slots: TaskSlots,
         limits: BackgroundLimits,
         ended: Callable[[int, BackgroundTask, ElanusError | None], None],
-        replaced: Callable[[Manifest, Manifest], None] | None = None,
+        replaced: Callable[[Manifest, Manifest], None],
         *,
         owner_calls: OwnerCalls,
         term: int,
@@ -234,7 +233,7 @@ class BackgroundTasks:
             return edit.edit(manifest)
 
         outcome = await self.context.manifests.commit((ShardEdit(edit.vchannel, run),), (self.guard,))
-        if self._replaced is not None and isinstance(outcome, CommitResult):
+        if isinstance(outcome, CommitResult):
             (after,) = outcome.manifests
             if (before := edited.get(after.version - 1)) is not None:
                 self._replaced(before, after)

@@ -175,7 +175,7 @@ class RowErasureJob(ErasureJob):
         leader: Leader,
         collection_id: int,
         point: ErasurePoint,
-        store_end: Callable[[int, ErasurePoint], Awaitable[None]] | None = None,
+        store_end: Callable[[int, ErasurePoint], Awaitable[None]],
     ) -> None:
         super().__init__(leader, collection_id, point)
         self._store_end = store_end
@@ -207,7 +207,7 @@ class RowErasureJob(ErasureJob):
 
     async def _finish(self) -> str:
         """Orphaned files go only with the channel's next term, so the next leader has to look again."""
-        if self._store_end is not None and not self.state.orphaned_files:
+        if not self.state.orphaned_files:
             await self._store_end(self.collection_id, self.point)
         return ""
 

@@ -34,7 +34,7 @@ DORMANT_EVERY: Final = 24
 class ScrubLimits:
     """`interval_s` is the pause between two passes; 0 turns the scrubber off."""
 
-    interval_s: float = 0.0
+    interval_s: float
     bytes_per_s: int = 8 * MIB
 
 

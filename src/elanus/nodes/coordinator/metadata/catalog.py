@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
-from elanus.base.telemetry.events import QUIET, Events
+from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import StoredRecord
 from elanus.meta.catalog import stored as decoded
 from elanus.meta.records import (
@@ -58,9 +58,7 @@ class Catalog:
     warning when a record that is read or changed brings a protective property without effect.
     """
 
-    def __init__(
-        self, meta: MetaStore, changed: Callable[[int], None] = lambda _: None, events: Events = QUIET
-    ) -> None:
+    def __init__(self, meta: MetaStore, changed: Callable[[int], None], events: Events) -> None:
         self._meta = meta
         self._events = events
         self._changed = changed

@@ -31,6 +31,7 @@ from elanus.model.requests import (
     CollectionReply,
     CollectionRequest,
     CreateCollectionRequest,
+    FlushRequest,
     RenameCollectionRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FunctionSchema
@@ -201,3 +202,8 @@ class CollectionDdl:
         if isinstance(checked.change, AddFunctionField):
             await self._try_functions(schema, properties)
         await self._coordinator.change_schema(resolve_database(checked))
+        # A function that has lost an extra input needs a backfill, which only sealed rows get. A streaming node
+        # flushes by itself only for a new function.
+        before = {function.name: function for function in entry.schema.functions}
+        if any(before.get(function.name, function) != function for function in schema.functions):
+            await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))

@@ -15,7 +15,7 @@ from elanus.base.limits import KIB, MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import run_or_offload
 from elanus.base.telemetry.events import Events
-from elanus.model.errors import BadParameterError, UnsupportedError
+from elanus.model.errors import BadParameterError
 from elanus.model.file_resources import FileResource
 from elanus.model.schema import ANALYZER_FILES, FieldSchema
 from elanus.objects import paths
@@ -37,16 +37,10 @@ _LOGGED_CHARACTERS_MAX: Final = 200
 class FileResources:
     """Adds, removes and lists file resources."""
 
-    def __init__(self, runtime: Runtime, events: Events, objects: ObjectStore | None = None) -> None:
+    def __init__(self, runtime: Runtime, events: Events, objects: ObjectStore) -> None:
         self._events = events
         self._runtime = runtime
-        self.objects = objects
-
-    @property
-    def _store(self) -> ObjectStore:
-        if self.objects is None:
-            raise UnsupportedError("file resources on a proxy without an object store")
-        return self.objects
+        self._store = objects
 
     async def add_file_resource(self, request: FileResource) -> None:
         if not 0 < len(request.name.encode()) <= NAME_BYTES_MAX:

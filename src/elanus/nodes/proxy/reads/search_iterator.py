@@ -89,7 +89,7 @@ class RankingWindow(NamedTuple):
 class RankingWindowCache:
     """An LRU cache of the latest stretch of each ranking."""
 
-    def __init__(self, budget: MemoryBudget | None = None) -> None:
+    def __init__(self, budget: MemoryBudget) -> None:
         self._cached: LruCache[bytes, RankingWindow] = LruCache(bytes_max=CACHED_BYTES_MAX, budget=budget)
 
     def before(self, key: bytes, position: int) -> RankingWindow | None:

@@ -89,8 +89,8 @@ class _Workload(NamedTuple):
 class RecallMonitor:
     """Samples the searches that are offered to it."""
 
-    def __init__(self, runtime: Runtime, search: Searcher, sampling: RecallSampling | None = None) -> None:
-        self.sampling = sampling or RecallSampling()
+    def __init__(self, runtime: Runtime, search: Searcher, sampling: RecallSampling) -> None:
+        self.sampling = sampling
         self.has_shortfall = False
         """Whether any workload has fallen short. Until then, only a search with a target needs `with_effort`."""
         self._runtime = runtime

@@ -68,7 +68,7 @@ class IdSource:
         """Return `count` new ascending numbers, int64 of shape (count,)."""
         return await (self._short_keys if key_floor else self._ids).draw(count, key_floor)
 
-    async def draw_keys(self, field: FieldSchema, count: int, key_floor: int = 0) -> Column:
+    async def draw_keys(self, field: FieldSchema, count: int, key_floor: int) -> Column:
         """Return new primary keys of the field's type; VARCHAR keys are decimal strings."""
         return as_keys(field, await self.draw(count, key_floor))
 

@@ -98,7 +98,6 @@ from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.protocols.contracts import CompactTask, Data, ReplacingRows, ResolveDeletesTask
 from elanus.nodes.task_cost import build_s, merge_s, resolve_s
 from elanus.objects.external_store import LocationRefusesError
-from elanus.objects.import_sources import ImportSources
 from elanus.objects.store import ObjectNotFoundError
 
 JOBS_MAX: Final = 1024
@@ -174,7 +173,7 @@ class ImportManager:
         self._limits = limits
         self._jobs: dict[int, StoredRecord[ImportJob]] = {}
         self._running: dict[int, _RunningImport] = {}
-        self.sources = context.import_sources or ImportSources(context.runtime, context.objects)
+        self.sources = context.import_sources
         self._commit_locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         """By collection. Jobs commit in the order of their timestamps, so that one that replaces rows misses none."""
 

@@ -17,7 +17,7 @@ from elanus.model.segment import IndexFile, Manifest, OpenImport, SegmentEntry
 from elanus.nodes.coordinator.jobs.imports.replacement import Replacement
 
 
-def open_edits(job_id: int, vchannels: Sequence[str], *, replaces_rows: bool = False) -> list[ShardEdit]:
+def open_edits(job_id: int, vchannels: Sequence[str], *, replaces_rows: bool) -> list[ShardEdit]:
     """Return the edits that open an import."""
 
     def edit(manifest: Manifest) -> Manifest | EditRefusal:
@@ -100,7 +100,7 @@ def announce_edits(job_id: int, timestamps: Mapping[str, int]) -> list[ShardEdit
 
 
 def publish_edits(
-    job_id: int, vchannels: Sequence[str], committed_at: int = 0, replacements: Mapping[str, Replacement] | None = None
+    job_id: int, vchannels: Sequence[str], committed_at: int, replacements: Mapping[str, Replacement] | None
 ) -> list[ShardEdit]:
     """Return the edits that publish the import's segments, except those of partitions dropped meanwhile.
 

@@ -12,7 +12,7 @@ from tools.list_protocol import breaks, listing
 RECORDS = sorted(Path(__file__).parent.joinpath("released/protocols").glob("*.json"))
 GATED: tuple[str, ...] = ()
 """Prefixes of the changes that occur only under a newer protocol version, such as a new member of an enum or union."""
-UNCALLED = ("Coordinator.check_row_security",)
+UNCALLED = ("call Coordinator.check_row_security is gone", "result of Coordinator.check_row_security is gone")
 """Calls that are gone, and that the previous release offers but never makes. Empty this after a release."""
 
 

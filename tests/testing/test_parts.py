@@ -53,7 +53,7 @@ class Counted(Parts):
         return leader
 
 
-ONE_LIFE = ["objects", "log", "streaming", "data", "query", "leader"]
+ONE_LIFE = ["objects", "log", "data", "query", "streaming", "leader"]
 
 
 def test_parts_build_every_incarnation_of_a_world() -> None:

@@ -53,7 +53,7 @@ def prefer_sign_codes(params: Mapping[str, str], field: FieldSchema) -> Resolved
     """Return the 1-bit codes that a definition's segments get in place of a graph, or None if they get none.
 
     That is AUTOINDEX with a MAX_SIM metric on float vectors. It still resolves to HNSW, whose search parameters it
-    takes, since older segments keep their graphs and a cluster builds graphs until every node can read the codes.
+    takes, since older segments keep their graphs.
     """
     is_automatic = params.get("index_type", "").upper() in ("", Auto.name)
     if is_automatic and params.get("metric_type") in SignCodes.metrics and field.vector_type in FLOAT_TYPES:

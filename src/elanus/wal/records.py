@@ -3,7 +3,7 @@
 The rows of a write are the stream's only batch, with columns named by field id plus `partition`. Everything else is a
 versioned MessagePack map in the schema metadata.
 
-From protocol version 2, a write of a few rows has a format of its own (`compact_records`).
+A write of a few rows has a format of its own (`compact_records`).
 
 A release that does not know DDL records reads them as empty writes to a missing shard and skips them.
 """

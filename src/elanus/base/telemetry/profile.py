@@ -104,7 +104,7 @@ class Span:
         self._counts.append((name, int(amount)))
 
     def attach(self, encoded: bytes, node: str = "") -> None:
-        """Add another node's `encoded` profile as a child. A node of an older release returns none."""
+        """Add another node's `encoded` profile as a child, if it returned one."""
         if encoded:
             remote = msgspec.msgpack.decode(encoded, type=Stage)
             self._children.append(msgspec.structs.replace(remote, node=remote.node or node))

@@ -5,8 +5,7 @@ merged once there are enough of them. A segment is rewritten to reclaim space: w
 rows have expired, or when a large field was dropped. Deletes count only once they are older than the retention period,
 since an earlier rewrite would have to keep their rows. `erasure_policy` adds the rewrites that a deadline demands.
 
-Deletion vectors say exactly which rows a segment has lost. Until a cluster's protocol version allows them, deletes stay
-in the shard's delete files, and the policy estimates which segments they hit.
+Deletion vectors say exactly which rows a segment has lost. A delete file counts only once it is resolved into them.
 
 Building an index takes far longer than merging. So no index is built for a segment that a running merge will replace.
 For at most the build's own duration, it also waits for a merge that can start once those have finished, or for a future

@@ -163,7 +163,7 @@ class Node:
 def played(scenario: Callable[[Runtime, Node, Callable[[int], Any]], Any]) -> None:
     async def main(runtime: Runtime) -> None:
         node, combined = Node(), BatchingCaller(runtime.clock)
-        await scenario(runtime, node, lambda number: outcome(combined.query(cast("Any", node), part(number))))
+        await scenario(runtime, node, lambda number: outcome(combined.read(cast("Any", node), part(number))))
 
     virtual_time.run(main)
 

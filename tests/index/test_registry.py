@@ -316,7 +316,7 @@ def test_a_type_without_file_cannot_be_built() -> None:
 @pytest.mark.slow
 def test_definitions_are_checked_without_loading_faiss() -> None:
     program = (
-        "import sys; from elanus.index import registry, plan; from elanus.model.schema import FieldSchema; "
+        "import sys; from elanus.index import registry, planner; from elanus.model.schema import FieldSchema; "
         "registry.find_index_type('HNSW'); sys.exit('faiss' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

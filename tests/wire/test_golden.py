@@ -510,7 +510,7 @@ GOLDEN = [
     ),
     Golden(
         encode.connected,
-        (12,),
+        (12, False),
         "ConnectResponse",
         {
             "status": {},
@@ -518,6 +518,9 @@ GOLDEN = [
             "server_info": {
                 "build_tags": "2.6.18",
                 "deploy_mode": "STANDALONE",
+                "reserved": dict.fromkeys(
+                    (encode.ACCEPTS_EXTRA_INPUTS, encode.APPLIES_PROMPTS, encode.ACCEPTS_DYNAMIC_INPUTS), encode.ON
+                ),
                 **dict(zip(("build_time", "git_commit", "go_version"), describe_build(), strict=True)),
             },
         },

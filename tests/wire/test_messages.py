@@ -18,7 +18,7 @@ from elanus.wire.proto.milvus3_messages import add_milvus3_definitions
 
 def test_pymilvus_is_not_imported() -> None:
     code = (
-        "import sys; from elanus.wire import http_server; from elanus.wire.proto.messages import messages; messages();"
+        "import sys, elanus.wire.serving.http_server; from elanus.wire.proto.messages import messages; messages();"
         "print([name for name in ('pymilvus', 'pandas') if name in sys.modules])"
     )
     message = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -59,7 +60,7 @@ def file_log(runtime: Runtime, _: ObjectStore) -> Log:
 
 KINDS: dict[str, tuple[str, Callable[[Runtime, ObjectStore], Log]]] = {
     "": ("", file_log),
-    "objects": ("store://", ObjectLog),
+    "objects": ("store://", partial(ObjectLog, merges_slots=False)),
     "broker": ("kafka://broker/prefix", broker_log),
 }
 

@@ -15,6 +15,7 @@ from elanus.model.columns import BINARY, NUMPY_DTYPES, STRING, Batch, Column, Fe
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.model.wal_records import (
+    RECORD_VERSION,
     ChangeKind,
     ChangeRecord,
     DdlOperation,
@@ -26,7 +27,7 @@ from elanus.model.wal_records import (
 from elanus.model.write_ids import WriteId
 from elanus.wal import records
 from elanus.wal.compact_records import ARRAYS_PREFIX, encode_compact
-from elanus.wal.records import RECORD_VERSION, decode_record, encode_record, peek_record
+from elanus.wal.records import decode_record, encode_record, peek_record
 
 STORED = Path(__file__).parent / "records"
 SHARD = "elanus-dml_0_7v0"

@@ -17,7 +17,7 @@ import msgspec
 from elanus.base.errors import CorruptedError
 from elanus.meta.records import (
     DELETION_VECTORS_VERSION,
-    DYNAMIC_INPUTS_VERSION,
+    REPLACED_KEYS_VERSION,
     AccessRecord,
     Collection,
     Database,
@@ -31,7 +31,7 @@ from elanus.model.segment import COMMIT_TIMESTAMP_FORMAT, FileRef, Manifest
 from elanus.model.timestamp import physical_ms
 
 FORMAT_VERSION: Final = 1
-_NEWEST_VERSION: Final = max(COMMIT_TIMESTAMP_FORMAT, DYNAMIC_INPUTS_VERSION)
+_NEWEST_VERSION: Final = max(COMMIT_TIMESTAMP_FORMAT, REPLACED_KEYS_VERSION)
 BACKUPS_PREFIX: Final = "backup/"
 BACKUP_ENDING: Final = ".moment"
 PRUNING_ENDING: Final = ".pruning"

@@ -153,8 +153,8 @@ def needs_commit(options: Mapping[str, str]) -> bool:
     return options.get(AUTO_COMMIT, "").lower() == "false"
 
 
-def replaces_rows(options: Mapping[str, str]) -> bool:
-    """Return whether a job with these options deletes the earlier rows of its keys."""
+def is_upsert(options: Mapping[str, str]) -> bool:
+    """Return whether a job with these options deletes the earlier rows of its keys, in all partitions."""
     return options.get(WRITE_MODE, "").lower() == "upsert"
 
 

@@ -276,10 +276,13 @@ def _declare_rows() -> Iterator[Property]:
         "`true` makes every upsert [keep a row's automatic key](../guides/writes.md#failures-and-edge-cases). Upserts "
         "then need the collection loaded.",
     )
-    yield _guard(
-        UNIQUE_KEYS_PROPERTY,
-        "`true` makes an insert [replace the row with the same key](../guides/writes.md#unique-keys). It can be set "
-        "only while the collection is empty.",
+    effect = (
+        "Where an insert [replaces the row with its key](../guides/writes.md#unique-keys). Unset: in the partition "
+        "that it writes to. `false`: nowhere. `true`: in all partitions, which can be set only while the collection is "
+        "empty."
+    )
+    yield Property(
+        UNIQUE_KEYS_PROPERTY, _COLLECTION, _parse_boolean, None, effect, is_protective=True, refuses_near_misses=True
     )
     yield _guard(
         ROW_SECURITY_PROPERTY, "`true` applies the [row policies](../guides/row-security.md) to every read and write."

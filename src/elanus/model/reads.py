@@ -230,6 +230,8 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a query by primary keys also returns deleted rows that are still stored."""
     with_partitions: bool = False
     """Whether a query without a limit also returns each row's partition id, in `fields[PARTITION_IDS_ID]`."""
+    with_repeated_keys: bool = False
+    """Whether a query without a limit or an order returns all matching rows of a key, instead of the newest."""
     required_partition_ids: tuple[int, ...] | None = ()
     """The read fails if one of these partitions (None: any) is released or dropped, instead of omitting its rows."""
     policy: bytes = b""

@@ -4,12 +4,20 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Final
 
 import msgspec
+import numpy as np
 
 from elanus.model.columns import Batch, Column, Rows
 from elanus.model.schema import CollectionSchema
 from elanus.model.write_ids import WriteId
+
+RECORD_VERSION: Final = 1
+READ_TIMESTAMP_VERSION: Final = 5
+"""Of a write with a read timestamp or an awaited version."""
+KEY_SCOPES_VERSION: Final = 11
+"""Of a delete that names a partition for each key."""
 
 
 class ChangeKind(StrEnum):
@@ -69,6 +77,7 @@ class WriteRecord:
     version tells which rows a timestamp has. With `precedes_swap`, that version has the import's rows, all shards have
     loaded theirs, and Strong reads wait for it too. A release that ignores this field lets them go on. `analyzers`
     has, by function output field, the fingerprint of the analyzer that made the terms of all these rows, if known.
+    `delete_partition_ids` has a partition for each of `delete_keys`, in place of `delete_partition_id`.
     """
 
     vchannel: str
@@ -83,11 +92,26 @@ class WriteRecord:
     awaited_version: int = 0
     precedes_swap: bool = False
     analyzers: dict[int, str] | None = None
+    delete_partition_ids: Rows | None = None
 
     @property
-    def needs_format_5(self) -> bool:
-        """Whether an earlier release would apply the record wrongly."""
-        return bool(self.read_timestamp or self.awaited_version)
+    def format_version(self) -> int:
+        """The oldest format version whose readers apply the record rightly."""
+        if self.delete_partition_ids is not None:
+            return KEY_SCOPES_VERSION
+        return READ_TIMESTAMP_VERSION if self.read_timestamp or self.awaited_version else RECORD_VERSION
+
+    @property
+    def delete_scopes(self) -> Rows:
+        """The partition in which each of `delete_keys` is deleted, or 0 for all."""
+        if self.delete_partition_ids is not None:
+            return self.delete_partition_ids
+        return np.full(0 if self.delete_keys is None else len(self.delete_keys), self.delete_partition_id, np.int64)
+
+    @property
+    def may_start_import(self) -> bool:
+        """Whether it only takes a timestamp, as the record does from which deletes apply to a bulk import's rows."""
+        return self.batch is None and self.delete_keys is None and not self.awaited_version
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,11 +12,12 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 import numpy as np
+import pyarrow.compute as pc
 
-from elanus.model.columns import Mask, Values
+from elanus.model.columns import Mask, Rows, Values
 from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry
 from elanus.segment.growing_columns import GrowingArray
-from elanus.segment.key_filter import Words, probe_of, probes_of
+from elanus.segment.key_filter import ProbedKeys, Words, probe_of, probes_of
 
 UNFILTERED_SEGMENTS_MAX: Final = 4
 """If a primary key lies in the min/max key range of more segments than this, their Bloom filters are checked too."""
@@ -27,6 +28,8 @@ More keys would hit most segments anyway.
 """
 TESTS_MAX: Final = 1 << 17
 """The most pairs of a key and a segment that pruning tests. More would block the event loop."""
+FILTERED_SEGMENTS_MAX: Final = 128
+"""With more segments, so many absent keys pass one of their Bloom filters that testing a write's keys does not pay."""
 _PASS_ALL: Final = (0, 1)
 """The (offset, length), in the array of all Bloom filters, that stands for a filter that is not loaded.
 
@@ -111,6 +114,37 @@ class SegmentKeys:
         if len(positions) == count:
             return self._entries
         return [self._entries[position] for position in positions.tolist()]
+
+    def may_hold(self, keys: ProbedKeys) -> Mask:
+        """Return which of the keys one of the segments may hold."""
+        key_count = len(keys.values)
+        positions = self._find_overlapping(keys.values)
+        if not 0 < len(positions) <= FILTERED_SEGMENTS_MAX:
+            return np.full(key_count, len(positions) > 0)
+        if self._words is not self._filters.words:
+            self._index_filters()
+        offsets, lengths = self._offsets[positions, None], self._lengths[positions, None]
+        if not offsets.all():
+            self._filters.missing.update(self._entries[at].segment_id for at in positions[offsets[:, 0] == 0].tolist())
+            return np.ones(key_count, np.bool_)
+        slots, patterns = keys.probes
+        passes = np.zeros(key_count, np.bool_)
+        step = max(1, TESTS_MAX // key_count)
+        for start in range(0, len(positions), step):
+            words = self._words.take(offsets[start : start + step] + (lengths[start : start + step] * slots >> 32))
+            passes |= (words & patterns == patterns).any(0)
+        return passes
+
+    def _find_overlapping(self, keys: Values) -> Rows:
+        """Return the positions of the segments whose key range overlaps that of the keys."""
+        if not self._entries or not len(keys):
+            return np.empty(0, np.int64)
+        if isinstance(keys, np.ndarray):
+            lowest, highest = keys.min().item(), keys.max().item()
+        else:
+            lowest, highest = (key[:RANGE_CHARACTERS_MAX] for key in pc.min_max(keys).as_py().values())
+        begun, ended = bisect_right(self._lows, highest), bisect_left(self._highs, lowest)
+        return np.flatnonzero((self._low_ranks < begun) & (self._high_ranks >= ended))
 
 
 def _ranked(bounds: Sequence[Any], unknown: int) -> tuple[list[Any], np.ndarray]:

@@ -106,21 +106,21 @@ def never_deleted(row_count: int) -> Timestamps:
 
 def hide(
     deletes: Deletes, found: tuple[Rows, Rows], timestamps: Timestamps, deleted_at: Timestamps, partitions: Rows | int
-) -> int:
+) -> Rows:
     """Lower `deleted_at` for the (delete index, row) pairs in `found` that satisfy the rule.
 
-    `partitions` is each row's partition, or the single partition of all rows. Return the number of pairs that took
-    effect.
+    `partitions` is each row's partition, or the single partition of all rows. Return the delete index of each pair
+    that took effect.
     """
     delete_rows, rows = found
     if len(rows) == 0:
-        return 0
+        return delete_rows
     stamps = deletes.timestamps[delete_rows]
     scope = deletes.partition_ids[delete_rows]
     home = partitions if isinstance(partitions, int) else partitions[rows]
-    effective = deletes.follow_rows(delete_rows, timestamps[rows]) & ((scope == ALL_PARTITIONS) | (scope == home))
+    effective: Mask = deletes.follow_rows(delete_rows, timestamps[rows]) & ((scope == ALL_PARTITIONS) | (scope == home))
     np.minimum.at(deleted_at, rows[effective], stamps[effective])
-    return int(np.count_nonzero(effective))
+    return delete_rows[effective]
 
 
 def rows_hit(

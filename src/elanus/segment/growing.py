@@ -34,7 +34,8 @@ from elanus.segment.formats.files import TIMESTAMP_ID
 from elanus.segment.growing_columns import GrowingArray, GrowingColumn
 from elanus.segment.interim_graphs import GraphKey, GraphSlot
 from elanus.segment.interim_index import InterimHeads
-from elanus.segment.pk_index import Key, KeyBound, KeyRuns
+from elanus.segment.key_filter import GrowingFilter, ProbedKeys
+from elanus.segment.pk_index import Key, KeyBound, KeyRuns, take_values
 from elanus.segment.reader import Visibility, backfill_column, visible_rows
 from elanus.segment.vector_columns import searchable
 from elanus.segment.virtual_columns import VirtualColumn, is_large_virtual
@@ -45,6 +46,10 @@ ROW_OVERHEAD_BYTES: Final = 44
 """Memory per row beyond its values: two timestamps, the partition, the key index entry and a squared norm."""
 APPEND_BYTE_US: Final = 0.002
 """Cost of copying one byte into memory that is not yet committed, including page faults."""
+FILTERED_KEYS_MIN: Final = 64
+"""Fewer keys are searched for at once, which costs less than hashing them."""
+HASHED_ROWS_PER_KEY_MAX: Final = 8
+"""How many rows a lookup adds to the Bloom filter for each of its keys, so that its time follows its own size."""
 _LIVE_ROWS: Final = "live rows"
 
 
@@ -80,6 +85,7 @@ class GrowingSegment:
         self._staged_squares: dict[int, tuple[npt.NDArray[Any], npt.NDArray[np.float32]]] = {}
         self._searchable: dict[int, Vectors | ScoredVectors] = {}
         self._keys = KeyRuns()
+        self._key_filter = GrowingFilter()
         self.cache_owner: Hashable = object()
         self.texts = ShredCache()
         """Analyzed texts, JSON paths and access paths, each of a prefix of the rows."""
@@ -208,22 +214,41 @@ class GrowingSegment:
             self._squares[field.field_id] = GrowingArray(squares)
         self._squares[field.field_id].extend(squares)
 
-    def apply_deletes(self, deletes: Deletes) -> None:
-        """Hide rows added before these deletes."""
+    def apply_deletes(self, deletes: Deletes, keys: ProbedKeys | None = None) -> Rows:
+        """Hide rows added before these deletes, and return the positions of the deletes that hid one.
+
+        Pass the deletes' `keys` if most of them are probably absent.
+        """
         count = self.row_count
-        probes, rows = self._keys.find(deletes.keys.values)
-        if len(rows):
-            # Deletes arrive in timestamp order, so a hidden row is not affected again, and is counted once.
-            deleted_at = self._deleted_at.view(count)
-            alive = deleted_at[rows] == np.uint64(TIMESTAMP_MAX)
-            found = (probes[alive], rows[alive])
-            self.deleted_at_max = max(self.deleted_at_max, int(deletes.timestamps.max()))
-            self.deleted_count += hide(deletes, found, self.timestamps(count), deleted_at, self.partition_ids(count))
+        probes, rows = self._keys.find(deletes.keys.values) if keys is None else self._find_rare(keys)
+        if not len(rows):
+            return probes
+        # Deletes arrive in timestamp order, so a hidden row is not affected again, and is counted once.
+        deleted_at = self._deleted_at.view(count)
+        alive = deleted_at[rows] == np.uint64(TIMESTAMP_MAX)
+        found = (probes[alive], rows[alive])
+        self.deleted_at_max = max(self.deleted_at_max, int(deletes.timestamps.max()))
+        effective = hide(deletes, found, self.timestamps(count), deleted_at, self.partition_ids(count))
+        self.deleted_count += len(effective)
+        return effective
+
+    def _find_rare(self, keys: ProbedKeys) -> tuple[Rows, Rows]:
+        """Like `find`, but search only the keys that pass a Bloom filter, if that has caught up with the rows."""
+        values, known = keys.values, self._key_filter
+        if len(values) < FILTERED_KEYS_MIN or not self.row_count:
+            return self._keys.find(values)
+        stop = min(self.row_count, known.key_count + HASHED_ROWS_PER_KEY_MAX * len(values))
+        known.add(self.column(self.primary_id, stop).values[known.key_count :])
+        if known.key_count < self.row_count:
+            return self._keys.find(values)
+        candidates = np.flatnonzero(known.may_hold(keys))
+        probes, rows = self._keys.find(take_values(values, candidates))
+        return candidates[probes], rows
 
     @property
     def memory_bytes(self) -> int:
         """Estimated memory of the rows, hidden ones included."""
-        return self.size_bytes + ROW_OVERHEAD_BYTES * self.row_count
+        return self.size_bytes + ROW_OVERHEAD_BYTES * self.row_count + self._key_filter.nbytes
 
     @property
     def derived_bytes(self) -> int:

@@ -7,13 +7,14 @@ in 250 passes. Filters are stored and sent, so the hash must never change.
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Any, Final
 from zlib import crc32
 
 import numpy as np
 import numpy.typing as npt
 
-from elanus.model.columns import BINARY, Rows, Values
+from elanus.model.columns import BINARY, Mask, Rows, Values
 
 type Words = npt.NDArray[np.uint64]
 
@@ -26,10 +27,56 @@ _MASK: Final = (1 << 64) - 1
 def build_filter(keys: Values) -> Words:
     """Return the filter of these keys."""
     words = np.zeros(filter_words(len(keys)), np.uint64)
+    _set_bits(words, keys)
+    return words
+
+
+def _set_bits(words: Words, keys: Values) -> None:
     for start in range(0, len(keys), _CHUNK_KEYS):
         slots, patterns = probes_of(keys[start : start + _CHUNK_KEYS])
         np.bitwise_or.at(words, slots * len(words) >> 32, patterns)
-    return words
+
+
+class ProbedKeys:
+    """Keys to test against several filters. They are hashed once, and only if a filter is tested."""
+
+    def __init__(self, values: Values) -> None:
+        self.values = values
+
+    @cached_property
+    def probes(self) -> tuple[Rows, Words]:
+        return probes_of(self.values)
+
+
+class GrowingFilter:
+    """The filter of a growing column's first `key_count` keys.
+
+    It is a chain of filters, each twice as large as all before it, so that no key is hashed again.
+    """
+
+    def __init__(self) -> None:
+        self.key_count = 0
+        self.nbytes = 0
+        self._chain: list[Words] = []
+        self._free_count = 0
+
+    def add(self, keys: Values) -> None:
+        """Add the column's next keys."""
+        if len(keys) > self._free_count or not self._chain:
+            self._free_count = max(len(keys), 2 * self.key_count, _CHUNK_KEYS)
+            self._chain.append(np.zeros(filter_words(self._free_count), np.uint64))
+            self.nbytes += self._chain[-1].nbytes
+        _set_bits(self._chain[-1], keys)
+        self._free_count -= len(keys)
+        self.key_count += len(keys)
+
+    def may_hold(self, keys: ProbedKeys) -> Mask:
+        """Return which of the keys may have been added."""
+        slots, patterns = keys.probes
+        passes = np.zeros(len(slots), np.bool_)
+        for words in self._chain:
+            passes |= words.take(slots * len(words) >> 32) & patterns == patterns
+        return passes
 
 
 def filter_words(key_count: int) -> int:

@@ -210,8 +210,8 @@ def shard_histories(history: LogHistory, collections: Iterable[Collection] = ())
 def _add_write(truth: ShardTruth, position: Position, record: WriteRecord, primary: int, expiry: Expiry | None) -> None:
     at = record.timestamp
     if record.delete_keys is not None:
-        for key in _values(record.delete_keys):
-            truth.deletes.append((position, Delete(key, at, record.delete_partition_id, record.read_timestamp)))
+        for key, scope in zip(_values(record.delete_keys), record.delete_scopes.tolist(), strict=True):
+            truth.deletes.append((position, Delete(key, at, scope, record.read_timestamp)))
     if record.batch is not None and record.partition_ids is not None:
         keys = _values(record.batch.columns[primary])
         rows = [RowVersion(key, at, one) for key, one in zip(keys, record.partition_ids.tolist(), strict=True)]

@@ -20,13 +20,21 @@ import pyarrow as pa
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.model.channel import control_channel
 from elanus.model.columns import IPC_OPTIONS, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
-from elanus.model.wal_records import ChangeRecord, DdlOperation, DdlRecord, Record, ShardChange, WriteRecord
+from elanus.model.wal_records import (
+    KEY_SCOPES_VERSION,
+    READ_TIMESTAMP_VERSION,
+    RECORD_VERSION,
+    ChangeRecord,
+    DdlOperation,
+    DdlRecord,
+    Record,
+    ShardChange,
+    WriteRecord,
+)
 from elanus.model.write_ids import WriteId
 from elanus.wal.compact_records import decode_compact, is_compact, peek_compact
 
-RECORD_VERSION: Final = 1
-NEWEST_RECORD_VERSION: Final = 5
-"""That of a write with a read timestamp or an awaited version."""
+_VERSIONS: Final = (RECORD_VERSION, READ_TIMESTAMP_VERSION, KEY_SCOPES_VERSION)
 _HEAD_KEY: Final = b"elanus.record"
 _HEAD_START: Final = re.compile(rb"[\x80-\x8f]\xa7version")
 """A MessagePack map and its first key. No user data precedes it in a record."""
@@ -49,6 +57,7 @@ class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
     awaited_version: int = 0
     precedes_swap: bool = False
     analyzers: dict[int, str] | None = None
+    delete_partition_ids: list[int] | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -68,7 +77,7 @@ def encode_record(record: Record) -> pa.Buffer:
     if (keys := record.delete_keys) is not None:
         deletes = encode_batch(Batch(len(keys), {0: keys})).to_pybytes()
     head = _Head(
-        NEWEST_RECORD_VERSION if record.needs_format_5 else RECORD_VERSION,
+        record.format_version,
         record.vchannel,
         record.timestamp,
         schema_version=record.schema_version,
@@ -81,6 +90,7 @@ def encode_record(record: Record) -> pa.Buffer:
         awaited_version=record.awaited_version,
         precedes_swap=record.precedes_swap,
         analyzers=record.analyzers,
+        delete_partition_ids=None if record.delete_partition_ids is None else record.delete_partition_ids.tolist(),
     )
     return _stream(head, columns)
 
@@ -132,6 +142,7 @@ def _decode(data: bytes | memoryview) -> Record:
         head.awaited_version,
         head.precedes_swap,
         head.analyzers,
+        None if head.delete_partition_ids is None else np.array(head.delete_partition_ids, np.int64),
     )
 
 
@@ -153,8 +164,8 @@ def peek_record(data: memoryview) -> Record:
 
 def _ddl_record(head: _Head) -> ChangeRecord | DdlRecord | None:
     """Return the record unless it is a write. Raises CorruptedError if its version is unknown."""
-    if head.version not in (RECORD_VERSION, NEWEST_RECORD_VERSION):
-        raise CorruptedError(f"log record of version {head.version}, this program reads up to {NEWEST_RECORD_VERSION}")
+    if head.version not in _VERSIONS:
+        raise CorruptedError(f"log record of version {head.version}, this program reads up to {_VERSIONS[-1]}")
     if head.change is not None:
         return ChangeRecord(head.vchannel, head.timestamp, head.change)
     if head.definition is not None:

@@ -38,6 +38,10 @@ NEWEST_VERSION: Final = 10
 
 # A gate is a constant here that names the first version with a feature. Delete it with its other branch once
 # `OLDEST_VERSION` has reached it.
+REPLACES_KEYS: Final = 10
+"""From this version, every node obeys `Collection.replaces_keys`, and reads its record in format version 11."""
+SCOPES_DELETES: Final = 10
+"""From this version, every node obeys `ShardRead.with_repeated_keys` and `ShardWrite.delete_partition_ids`."""
 
 
 class IncompatibleReleaseError(ElanusError):

@@ -8,6 +8,7 @@ from functools import partial
 import numpy as np
 
 from elanus.base.runtime.interfaces import Runtime
+from elanus.model.columns import Column
 from elanus.model.segment import DeleteFile, DeletionVector, SegmentEntry
 from elanus.nodes.data.imported_keys import read_key_batches
 from elanus.nodes.protocols.contracts import ReplacingRows, ResolveDeletesTask
@@ -19,17 +20,17 @@ from elanus.segment.deletes import ALL_PARTITIONS, Deletes, RowDeletes, concaten
 from elanus.segment.formats.deletion_vectors import count_retained, encode_deletion_vector, read_deletion_vector
 from elanus.segment.formats.files import ScalarFile
 from elanus.segment.min_max_stats import positions_in_range
-from elanus.segment.pk_index import sort_order
+from elanus.segment.pk_index import find_rows, sort_order
 
 
 async def resolve_deletes(
     runtime: Runtime, objects: ObjectStore, task: ResolveDeletesTask
 ) -> dict[int, tuple[DeletionVector, ...]]:
     """Return all vectors of each segment that loses rows, by segment id. Raises CorruptedError, ObjectNotFoundError."""
-    replaced = None if task.replacing is None else await _find_replaced(runtime, objects, task, task.replacing)
     contents = [await read_verified(runtime, objects, one.file) for one in task.files]
     deletes = await runtime.compute.run_background(_sorted_by_key, contents, task.files) if contents else None
     del contents
+    replaced = None if task.replacing is None else await _find_replaced(runtime, objects, task, task.replacing, deletes)
     resolved = {}
     for entry in task.segments:
         if replaced is not None and entry.segment_id not in replaced:
@@ -44,11 +45,13 @@ async def resolve_deletes(
 
 
 async def _find_replaced(
-    runtime: Runtime, objects: ObjectStore, task: ResolveDeletesTask, replacing: ReplacingRows
+    runtime: Runtime, objects: ObjectStore, task: ResolveDeletesTask, replacing: ReplacingRows, logged: Deletes | None
 ) -> dict[int, list[RowDeletes]]:
-    """Return the rows that have an imported key, by the id of each segment that has some."""
+    """Return the rows that have an imported key, by the id of each segment that has some. `logged` is sorted by key."""
     replaced: dict[int, list[RowDeletes]] = {}
     async for keys, _ in read_key_batches(runtime, objects, replacing.segments, task.primary_id):
+        if replacing.staged_at and logged is not None:
+            keys = await runtime.compute.run_background(_omit_hidden, keys, replacing, logged)
         # A row that has the very timestamp of the commit counts as earlier.
         just_after = np.full(len(keys), replacing.timestamp + 1, np.uint64)
         deletes = Deletes(keys, just_after, np.full(len(keys), ALL_PARTITIONS, np.int64))
@@ -57,6 +60,16 @@ async def _find_replaced(
             if len(rows):
                 replaced.setdefault(entry.segment_id, []).append(RowDeletes(rows, timestamps - np.uint64(1)))
     return replaced
+
+
+def _omit_hidden(keys: Column, replacing: ReplacingRows, logged: Deletes) -> Column:
+    """Return the imported keys whose rows no delete has hidden before the commit. They are all in one partition."""
+    rows, positions = find_rows(logged.keys.values, keys.values)
+    committed_at = np.full(len(rows), replacing.timestamp, np.uint64)
+    hides = logged.follow_rows(positions, committed_at, replacing.staged_at)
+    hides &= logged.timestamps[positions] <= committed_at
+    hides &= np.isin(logged.partition_ids[positions], (ALL_PARTITIONS, replacing.segments[0].partition_id))
+    return keys.take(np.delete(np.arange(len(keys)), rows[hides]))
 
 
 def _keep_earliest(hits: Sequence[RowDeletes]) -> RowDeletes:
@@ -85,8 +98,8 @@ async def _find_rows(
     candidates = await run(_candidates, deletes, entry, task.primary_id)
     if not len(candidates):
         return RowDeletes.of_marks(None)
-    find_rows = partial(run, _unmarked_rows_hit, entry, task.primary_id, candidates)
-    return await read_by_block(runtime, objects, entry.scalars, find_rows)
+    find_hits = partial(run, _unmarked_rows_hit, entry, task.primary_id, candidates)
+    return await read_by_block(runtime, objects, entry.scalars, find_hits)
 
 
 async def _write_vector(

@@ -74,6 +74,6 @@ def _check_distinct(keys: Column) -> None:
 
 def _repeated(keys: Column, position: int) -> ImportFailedError:
     return ImportFailedError(
-        f"the primary key {key_at(keys, position)!r} is in more than one row of the files: with write_mode=upsert, "
-        "keep one row of each key"
+        f"the primary key {key_at(keys, position)!r} is in more than one row of the files, and this import "
+        "replaces rows by their keys: keep one row of each key"
     )

@@ -319,6 +319,8 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     """A read at a lower timestamp needs the definition of its own time."""
     key_floor: int = 0
     """The lowest short key that a proxy may draw for it; 0 if its automatic keys are ids."""
+    replaces_in_partition: bool = False
+    """See `meta.records.Collection`."""
 
     def retained_from(self, now_ms: int) -> int:
         """Return the timestamp at which the retention period starts."""
@@ -456,7 +458,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     edit_pause_s: float = 0.0
     """Gives a guarded delete priority: only edits conflict with it, and after one the shard pauses them this long."""
     analyzers: dict[int, str] = {}
-    """See `WriteRecord`."""
+    delete_partition_ids: np.ndarray | None = None
+    """For these two, see `WriteRecord`."""
 
     @property
     def is_edit(self) -> bool:
@@ -813,6 +816,8 @@ class ReplacingRows(msgspec.Struct, frozen=True):
     segments: tuple[SegmentEntry, ...]
     timestamp: int
     through: Position
+    staged_at: int = 0
+    """If set, deletes by key apply to the imported rows from this timestamp on. A row that they hide replaces none."""
 
 
 class ResolveDeletesTask(msgspec.Struct, frozen=True, kw_only=True):

@@ -72,6 +72,7 @@ class CollectionEntry(RowRules):
         "pin",
         "plans",
         "readable_partition_ids",
+        "replaces_keys",
         "services",
         "shards",
         "ttl_field_id",
@@ -101,6 +102,8 @@ class CollectionEntry(RowRules):
         self.ttl_field_id = 0 if ttl_field is None else ttl_field.field_id
         self.has_ttl = bool(self.ttl_ms or self.ttl_field_id)
         self.has_unique_keys = is_enabled(description.properties, UNIQUE_KEYS_PROPERTY)
+        self.replaces_keys = self.has_unique_keys or view.replaces_in_partition
+        """Whether an insert replaces the rows with its keys, within `upsert_scope`."""
         self.has_stable_keys = self.primary.auto_id and is_enabled(description.properties, STABLE_KEYS_PROPERTY)
         self.denied = view.denied
         self.is_protected = self.schema.is_protected

@@ -122,7 +122,7 @@ class Proxy(Frontend, ProxyCache):
         runtime, cache = self.runtime, self._cache
         ids = IdSource(coordinator)
         flusher = Flusher(runtime.clock, coordinator, routes)
-        self._writer = Writer(runtime, routes, ids, reader)
+        self._writer = Writer(runtime, routes, ids, reader, self.protocol)
         self._reads = reads = ReadDispatcher(runtime, reader, cache, routes)
         parts = (
             self.monitoring,

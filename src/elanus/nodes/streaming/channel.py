@@ -82,6 +82,7 @@ from elanus.model.errors import (
     WriteConflictError,
 )
 from elanus.model.wal_records import (
+    RECORD_VERSION,
     ChangeKind,
     ChangeRecord,
     DdlOperation,
@@ -685,6 +686,7 @@ class Channel:
             write.awaited_version,
             write.precedes_swap,
             write.analyzers or None,
+            write.delete_partition_ids,
         )
 
     def _apply_batch(self, batch: list[_Pending], records: list[Record], sizes: list[int], first: Position) -> None:
@@ -833,7 +835,7 @@ def _encode(records: Sequence[Record]) -> list[Payload]:
     payloads: list[Payload] = []
     for record in records:
         compact = None
-        if isinstance(record, WriteRecord) and not record.needs_format_5:
+        if isinstance(record, WriteRecord) and record.format_version == RECORD_VERSION:
             compact = encode_compact(record)
         payloads.append(compact or encode_record(record))
     return payloads

@@ -83,6 +83,7 @@ class Delegator:
         segment_ratio: float,
         followers_confirm: bool,
         wait_view: Callable[[Shard], Coroutine[Any, Any, None]],
+        key_filters: KeyFilterLoader,
     ) -> None:
         """The delegators of one node share `replicas`. `followers_confirm`: whether the followers obey
         `Channel.check_confirmed`. `wait_view` also wakes a dormant collection."""
@@ -101,7 +102,7 @@ class Delegator:
             execution=execution,
             sealed=SealedSources(runtime, nodes, self.replicas),
             interims=interims,
-            key_filters=KeyFilterLoader(runtime, nodes),
+            key_filters=key_filters,
             segment_ratio=segment_ratio,
         )
 

@@ -55,6 +55,7 @@ from elanus.nodes.streaming.flush import Flusher, Storage
 from elanus.nodes.streaming.flush_policy import FlushPolicy
 from elanus.nodes.streaming.flush_scheduler import FlushScheduler
 from elanus.nodes.streaming.interim import InterimBuilds
+from elanus.nodes.streaming.key_filters import KeyFilterLoader
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.linking import GraphLinker
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
@@ -123,6 +124,7 @@ class StreamingNode:
         self._coordinator = coordinator
         self._nodes = nodes
         self._replicas = ReplicaChooser(runtime.clock, runtime.tasks, nodes, is_remote)
+        self._key_filters = KeyFilterLoader(runtime, storage.objects, nodes)
         self._flusher = Flusher(storage, coordinator, limits.retention_ms)
         self._scheduler = FlushScheduler(runtime, channels, self._flusher, self._truncator, events)
         self._roller = WalRoller(storage, limits, self._scheduler, self._truncator, events)
@@ -196,6 +198,7 @@ class StreamingNode:
             segment_ratio=self._limits.segment_ratio,
             followers_confirm=self._replication is not None,
             wait_view=self._wait_view,
+            key_filters=self._key_filters,
         )
         return OpenChannel(channel, delegator, term_check)
 
@@ -282,6 +285,8 @@ class StreamingNode:
             self._interims.extend_postings(shard.active)
             if write.delete_keys is not None:
                 opened.delegator.services.sealed.pass_on_deletes(shard)
+            if shard.key_filters.missing:
+                self._key_filters.load_soon(shard, shard.manifest)
         return reply
 
     async def _adopt_partitions(self, vchannel: str) -> None:

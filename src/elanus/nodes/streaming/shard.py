@@ -42,8 +42,9 @@ from elanus.nodes.streaming.usage import GrowingUsage
 from elanus.search.key_pruning import KeyFilters, SegmentKeys
 from elanus.search.pruning import SegmentRanges
 from elanus.search.vector_pruning import SegmentRegions
-from elanus.segment.deletes import DeleteLog, Deletes
+from elanus.segment.deletes import ALL_PARTITIONS, DeleteLog, Deletes
 from elanus.segment.growing import GrowingReader, GrowingSegment
+from elanus.segment.key_filter import ProbedKeys
 from elanus.segment.reader import backfill_column
 
 PLANS_PER_VIEW_MAX: Final = 256
@@ -159,6 +160,10 @@ class Shard:
         self.view: View | None = None
         self.key_filters = KeyFilters()
         self._segment_keys: tuple[object, SegmentKeys] | None = None
+        self._sealed_keys: dict[int, SegmentKeys] = {}
+        """Of the segments of `manifest`, by partition."""
+        self._import_started_at = ORIGIN
+        """The last record that may be the start of a bulk import."""
         self.last_target: ShardTarget | None = None
         """What the coordinator's next `TargetChange` builds on."""
         self.awaited = False
@@ -193,6 +198,8 @@ class Shard:
             raise InvariantError(f"{self.vchannel}: timestamp {record.timestamp} does not rise")
         if record.delete_keys is not None:
             self._apply_deletes(record.delete_keys, record, position)
+        elif record.may_start_import:
+            self._import_started_at = position
         if record.awaited_version:
             self._await_version(record.awaited_version, record.timestamp)
             if record.precedes_swap:
@@ -361,17 +368,43 @@ class Shard:
             raise SchemaChangedError(self.schema.name)
 
     def _apply_deletes(self, keys: Column, record: WriteRecord, position: Position) -> None:
+        """Hide the growing rows, and retain the deletes for the sealed ones.
+
+        Most keys of an insert or upsert are new. Their deletes are dropped here, so no search or flush pays for them.
+        """
         count = len(keys)
-        keys = keys.take(np.arange(count))  # a copy, which does not pin the request or the WAL file
         deletes = Deletes(
             keys,
             np.full(count, record.timestamp, np.uint64),
-            np.full(count, record.delete_partition_id, np.int64),
+            record.delete_scopes,
             np.full(count, record.read_timestamp, np.uint64) if record.read_timestamp else None,
         )
+        probed = None if record.batch is None else ProbedKeys(keys.values)
+        is_needed = (
+            np.ones(count, np.bool_) if probed is None else self._may_be_sealed(probed, record.delete_partition_id)
+        )
         for segment in self.growing():
-            segment.apply_deletes(deletes)
-        self.deletes.add(position, deletes)
+            is_needed[segment.apply_deletes(deletes, probed)] = True  # The row may be sealed without this mark.
+        (needed,) = is_needed.nonzero()
+        if len(needed):
+            self.deletes.add(position, deletes.take(needed))  # a copy, which does not pin the request or the WAL file
+
+    def _may_be_sealed(self, keys: ProbedKeys, partition_id: int) -> Mask:
+        """Return which keys a sealed segment of this partition (0: any) may hold, or a bulk import may bring.
+
+        An import is opened in the manifest before the record of its start is appended. So a manifest that covers that
+        record has the import or its segments, whereas an older one may know of neither.
+        """
+        manifest = self.manifest
+        if not self.committed or manifest.imports or manifest.flushed_through < self._import_started_at:
+            return np.ones(len(keys.values), np.bool_)
+        sealed = self._sealed_keys.get(partition_id)
+        if sealed is None:
+            entries = [entry for entry in manifest.segments if partition_id in (ALL_PARTITIONS, entry.partition_id)]
+            sealed = self._sealed_keys[partition_id] = SegmentKeys(
+                entries, self.schema.primary.field_id, self.key_filters
+            )
+        return sealed.may_hold(keys)
 
     def _moved_to(self, position: Position, timestamp: int) -> None:
         self.last_position = position
@@ -474,6 +507,8 @@ class Shard:
         self.replay_after = max(self.replay_after, previous.flushed_through)
         self.committed = True
         self.manifest = manifest
+        self._sealed_keys = {}
+        self.key_filters.retain([entry.segment_id for entry in manifest.segments])
         if self.view is None:
             self._drop_through(manifest.flushed_through)
 
@@ -535,7 +570,6 @@ class Shard:
         """Return the view's segments that may hold one of the keys, or None if the keys are too many to tell."""
         locations = view.locations  # Only views of the same segments share this object.
         if self._segment_keys is None or self._segment_keys[0] is not locations:
-            self.key_filters.retain(locations)
             entries = [entry for entry in view.manifest.segments if entry.segment_id in locations]
             self._segment_keys = locations, SegmentKeys(entries, self.schema.primary.field_id, self.key_filters)
         return self._segment_keys[1].needed(keys)

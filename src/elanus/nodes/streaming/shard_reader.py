@@ -181,7 +181,7 @@ class ShardReader(msgspec.Struct, eq=False):
             span.note(segments=segment_count, pruned=segment_count - routed_count)
             note(plan="cached" if is_cached else "new")
         if shard.key_filters.missing:
-            self.services.key_filters.load_soon(shard, view)
+            self.services.key_filters.load_soon(shard, view.manifest)
         return plan, visibility, routes
 
     def _search_text(self, state: ReadState, by_node: ByNode, growing: Sequence[GrowingReader]) -> StartedRead:

@@ -20,7 +20,7 @@ def merge_query_results(parts: Sequence[QueryResult], read: ShardRead) -> QueryR
     if read.aggregation is not None:
         return merge_aggregates(parts, read.aggregation)
     if not read.order:
-        return merge_found(parts, read.limit)
+        return merge_found(parts, read.limit, with_repeated_keys=read.with_repeated_keys)
     return in_order(merge_found(parts, -1), read)
 
 

@@ -182,8 +182,11 @@ def position_in_run(sorted_values: npt.NDArray[Any]) -> Rows:
     return positions - np.maximum.accumulate(np.where(begins, positions, 0))
 
 
-def merge_found(parts: Sequence[QueryResult], limit: int) -> QueryResult:
-    """Merge partial query results in key order, keeping each key's newest row and at most `limit` (-1: all)."""
+def merge_found(parts: Sequence[QueryResult], limit: int, *, with_repeated_keys: bool = False) -> QueryResult:
+    """Merge partial query results in key order, keeping each key's newest row and at most `limit` (-1: all).
+
+    `with_repeated_keys` keeps every row.
+    """
     read_timestamp = max(map(_READ_TIMESTAMP, parts))
     read_position = max(map(_READ_POSITION, parts))
     parts = [part for part in parts if part.row_count] or list(parts[:1])
@@ -191,7 +194,8 @@ def merge_found(parts: Sequence[QueryResult], limit: int) -> QueryResult:
         return msgspec.structs.replace(parts[0], read_timestamp=read_timestamp, read_position=read_position)
     keys = concatenate([_keys_of(part) for part in parts])
     timestamps = np.concatenate([_timestamps_of(part) for part in parts])
-    selected = newest_rows(rank_keys(keys), timestamps, limit)
+    ranks = rank_keys(keys)
+    selected = ranks.argsort(kind="stable") if with_repeated_keys else newest_rows(ranks, timestamps, limit)
     return QueryResult(
         row_count=len(selected),
         keys=keys.take(selected),

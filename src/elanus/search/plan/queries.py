@@ -377,6 +377,8 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             return collected.take(
                 ordered_rows([collected.columns[key.field_id] for key in order], order, ranks, self._depth)
             )
+        if self.read.with_repeated_keys:
+            return collected.take(ranks.argsort(kind="stable"))
         first = self._find_newest(collected.locations, ranks)
         return collected.take(first if self._depth < 0 else first[: self._depth])
 

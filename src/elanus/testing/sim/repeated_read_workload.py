@@ -24,7 +24,7 @@ from elanus.model.imports import (
     ImportJobsRequest,
     ImportRequest,
     ImportState,
-    replaces_rows,
+    is_upsert,
 )
 from elanus.model.requests import AlterPropertiesRequest, Consistency, QueryReply
 from elanus.model.schema import TTL_PROPERTY
@@ -118,7 +118,7 @@ class RepeatedReadWorker(Worker):
         keys = list(itertools.islice(self._numbers, IMPORTED_ROWS))
         name = f"import/{keys[0]}.json"
         options = {AUTO_COMMIT: self._rng.choice(("true", "false")), WRITE_MODE: self._rng.choice(WRITE_MODES)}
-        if replaces_rows(options):
+        if is_upsert(options):
             keys += self._rng.sample(range(KEY_COUNT), 3)
         await self._objects.put(name, json.dumps(rows(keys, keys[0])).encode())
         request = ImportRequest(collection=TIMELINE, groups=((name,),), options=options)

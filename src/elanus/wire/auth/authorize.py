@@ -31,7 +31,7 @@ from elanus.model.errors import (
     ImportFailedError,
     NotPermittedError,
 )
-from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest, replaces_rows
+from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest, is_upsert
 from elanus.model.jobs import CancelJobRequest, JobReport
 from elanus.model.properties import ROW_SECURITY_PROPERTIES
 from elanus.model.requests import (
@@ -129,7 +129,7 @@ class AccessGate:
             request = await self._check_also(user, "Query", request)
             if request.source:
                 request = await self._check_source(user, request)
-        if isinstance(request, ImportRequest) and replaces_rows(request.options):
+        if isinstance(request, ImportRequest) and is_upsert(request.options):
             request = await self._check_also(user, "Delete", request)
         if isinstance(request, RowRequest) and request.skip_rls:
             return await self._check_skip(user, request)

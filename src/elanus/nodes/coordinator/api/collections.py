@@ -50,6 +50,7 @@ from elanus.model.schema import (
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.schema_limits import HIGHEST_LIMITS
+from elanus.nodes.cluster.protocol_version import REPLACES_KEYS
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
@@ -154,6 +155,7 @@ class CollectionDdl(Service):
         ids = await leader.ids.allocate(1 + len(names))
         created = await leader.oracle.next()
         has_short_keys = request.schema.primary.auto_id and not request.has_long_keys
+        may_replace = leader.context.protocol.active >= REPLACES_KEYS
         return Collection(
             collection_id=ids.first,
             database_id=database_id,
@@ -167,6 +169,7 @@ class CollectionDdl(Service):
             names_from=created,
             properties=request.properties,
             has_short_keys=has_short_keys,
+            replaces_keys=may_replace and request.schema.partition_key is None,
         )
 
     @uninterrupted

@@ -60,6 +60,7 @@ def view(leader: Leader, record: Collection) -> CollectionView:
         erased_timestamp=0 if record.erasure is None else record.erasure.timestamp,
         reads_changed_at=reads_changed_at(record),
         key_floor=leader.keys.floor if record.has_short_keys else 0,
+        replaces_in_partition=record.replaces_in_partition,
     )
 
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from elanus.base.errors import OutcomeUnknownError
 from elanus.meta.records import Collection, ImportJob
 from elanus.model.errors import ImportFailedError, PartitionNotFoundError
 from elanus.model.imports import (
+    WRITE_MODE,
     ImportJobReply,
     ImportJobsRequest,
     ImportRequest,
     is_prefix,
-    replaces_rows,
+    is_upsert,
 )
 from elanus.model.properties import ALLOW_INSERT_AUTO_ID_PROPERTY, UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION
@@ -37,7 +40,7 @@ class BulkImport(Service):
         async with self.ddl.exclusive():
             leader = self.leader
             collection = leader.catalog.collection(request).record
-            if replaces_rows(request.options):
+            if is_upsert(request.options):
                 _check_replaceable(collection)
             policy = await import_condition(leader, collection, request, has_own_keys=_has_own_keys(collection))
             if (
@@ -45,8 +48,9 @@ class BulkImport(Service):
             ) is not None:
                 await leader.confirm()
                 return earlier_id
-            if not replaces_rows(request.options):
-                _check_keys_stay_unique(collection)
+            is_insert = _has_own_keys(collection) and not is_upsert(request.options)
+            if is_insert:
+                _check_keys_stay_unique(collection, request.options)
             by_key = collection.schema.partition_key is not None
             partition = request.partition or ("" if by_key else DEFAULT_PARTITION)
             if by_key and partition:
@@ -66,6 +70,7 @@ class BulkImport(Service):
                 policy=policy,
                 idempotency_key=request.idempotency_key,
                 created_ms=leader.context.runtime.clock.now_ms(),
+                replaces_in_partition=is_insert and collection.replaces_in_partition,
             )
             try:
                 await leader.imports.begin(collection, job, leader.ddl_lock)
@@ -121,9 +126,14 @@ def _check_replaceable(collection: Collection) -> None:
         )
 
 
-def _check_keys_stay_unique(collection: Collection) -> None:
-    """Reject an import that could repeat a key of a collection with unique keys, since it replaces no rows."""
-    if _has_own_keys(collection) and is_enabled(collection.properties, UNIQUE_KEYS_PROPERTY):
+def _check_keys_stay_unique(collection: Collection, options: Mapping[str, str]) -> None:
+    """Reject an import, other than an upsert, that could repeat a key where an insert would not."""
+    if collection.replaces_in_partition and WRITE_MODE in options:
+        raise ImportFailedError(
+            f"write_mode=append could repeat keys of {collection.name}, in which a key replaces its row: omit "
+            f"{WRITE_MODE}, or set the property {UNIQUE_KEYS_PROPERTY} to false"
+        )
+    if is_enabled(collection.properties, UNIQUE_KEYS_PROPERTY):
         raise ImportFailedError(
             f"a bulk import cannot keep the keys of {collection.name} unique ({UNIQUE_KEYS_PROPERTY}): use "
             "write_mode=upsert, insert, elanus.write or elanus import"

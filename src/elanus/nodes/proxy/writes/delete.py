@@ -8,6 +8,7 @@ Rules of a delete that reads first, as every delete does under a row policy:
    would be spared, so the shard refuses the record.
 3. After a conflict the shard is read with the whole filter again, since an edit can give a row a new key.
 4. From then on the delete has priority, so that it ends beside a writer that never stops (`streaming.write_conflicts`).
+5. A key is deleted only in the partitions in which it has matched, since tenants' partitions may repeat keys.
 """
 
 from __future__ import annotations
@@ -23,11 +24,12 @@ from elanus.base.errors import ElanusError, OutcomeUnknownError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import HIT_US, run_or_offload
 from elanus.expr.binding.bound_tree import is_exact
-from elanus.model.columns import Column, concatenate
+from elanus.model.columns import Column, Rows, concatenate
 from elanus.model.errors import BadParameterError, PartitionNotFoundError, RequestError, WriteConflictError
-from elanus.model.reads import QueryResult, ShardRead
+from elanus.model.reads import PARTITION_IDS_ID, QueryResult, ShardRead
 from elanus.model.requests import Consistency, DeleteRequest, MutationReply
 from elanus.model.types import ConsistencyLevel
+from elanus.nodes.cluster.protocol_version import SCOPES_DELETES, ClusterProtocol
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite
 from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection
@@ -38,6 +40,7 @@ from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.complete_reads import CompleteReader
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.rows.routing import rows_by_shard, shards_of
+from elanus.search.merging.reduce import key_ranks
 
 DELETE_KEYS_MAX: Final = 65_536
 """Maximum keys per delete record."""
@@ -49,7 +52,8 @@ EDIT_PAUSE_MIN_S: Final = 0.01
 class Deleter:
     """Runs deletes."""
 
-    def __init__(self, runtime: Runtime, routes: ShardRouter, reader: Reader) -> None:
+    def __init__(self, runtime: Runtime, routes: ShardRouter, reader: Reader, protocol: ClusterProtocol) -> None:
+        self._protocol = protocol
         self._runtime = runtime
         self._routes = routes
         self._reader = CompleteReader(runtime.clock, routes, reader)
@@ -100,6 +104,8 @@ class Deleter:
         """Read the matching keys and delete them. Return their count, and the timestamp of the newest record."""
         clock = self._runtime.clock
         read = _matching_read(entry, request, scope)
+        if not scope and self._protocol.active >= SCOPES_DELETES:
+            read = replace(read, with_partitions=True, with_repeated_keys=True)
         pending = {shard.vchannel for shard in entry.shards}
         count, timestamp, edit_pause_s = 0, 0, 0.0
         try:
@@ -144,7 +150,8 @@ class Deleter:
         if not len(keys):
             return []
         read_at = {shard.vchannel: part.read_timestamp for shard, part in zip(list_owners(entry), matches, strict=True)}
-        writes = await run_or_offload(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scope)
+        scopes = _found_partitions(matches) if read.with_partitions else scope
+        writes = await run_or_offload(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scopes)
         writes = [_guard(write, read_at[write.vchannel]) for write in writes]
         if entry.guard is None:
             return writes
@@ -181,19 +188,47 @@ def delete_scope(entry: CollectionEntry, name: str) -> int:
     return entry.partitions[name]
 
 
-def delete_records(entry: CollectionEntry, keys: Column, scope: int) -> list[ShardWrite]:
-    """Build size-limited delete records, routing each key to its shard."""
-    return [
-        ShardWrite(
+def delete_records(entry: CollectionEntry, keys: Column, scopes: int | Rows) -> list[ShardWrite]:
+    """Build size-limited delete records, routing each key to its shard.
+
+    `scopes` is the partition of all keys, with 0 for any, or that of each key. Each such pair is deleted once.
+    """
+    if not isinstance(scopes, int):
+        distinct = _find_distinct_pairs(keys, scopes)
+        keys, scopes = keys.take(distinct), scopes[distinct]
+
+    def build(shard: int, rows: Rows) -> ShardWrite:
+        write = ShardWrite(
             vchannel=entry.shards[shard].vchannel,
             schema_version=entry.schema.version,
-            delete_keys=keys.take(rows[start : start + DELETE_KEYS_MAX]),
-            delete_partition_id=scope,
+            delete_keys=keys.take(rows),
             may_lag=not entry.view.has_history,
         )
+        if isinstance(scopes, int):
+            return replace(write, delete_partition_id=scopes)
+        partition_ids = scopes[rows]
+        if partition_ids.min() == partition_ids.max():
+            return replace(write, delete_partition_id=int(partition_ids[0]))
+        return replace(write, delete_partition_ids=partition_ids)
+
+    return [
+        build(shard, rows[start : start + DELETE_KEYS_MAX])
         for shard, rows in rows_by_shard(shards_of(keys, len(entry.shards)), len(entry.shards))
         for start in range(0, len(rows), DELETE_KEYS_MAX)
     ]
+
+
+def _find_distinct_pairs(keys: Column, partition_ids: Rows) -> Rows:
+    """Return one position of each pair of a key and a partition, in key order."""
+    partitions, numbers = np.unique(partition_ids, return_inverse=True)
+    ranks = np.unique(key_ranks(keys.values), return_inverse=True)[1]
+    positions: Rows = np.unique(ranks * len(partitions) + numbers, return_index=True)[1]
+    return positions
+
+
+def _found_partitions(parts: Sequence[QueryResult]) -> Rows:
+    """Return the partition of each of the `found_keys`."""
+    return np.asarray(concatenate([part.fields[PARTITION_IDS_ID] for part in parts if part.row_count]).values)
 
 
 def found_keys(parts: Sequence[QueryResult]) -> Column:

@@ -115,7 +115,8 @@ class ProtectedWriter:
             own = np.flatnonzero(~np.asarray(is_foreign))
             if not len(own):
                 return None
-            write = replace(write, delete_keys=keys.take(own))
+            scopes = None if write.delete_partition_ids is None else write.delete_partition_ids[own]
+            write = replace(write, delete_keys=keys.take(own), delete_partition_ids=scopes)
         timestamp = foreign.read_timestamp if write.guard_timestamp is None else write.guard_timestamp
         return replace(write, guard_timestamp=timestamp, is_authorized=True)
 

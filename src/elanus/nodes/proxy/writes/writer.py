@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Final
 
 import numpy as np
+import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from elanus.base.limits import FILLED_BYTES_MAX
@@ -26,6 +27,7 @@ from elanus.model.errors import (
 from elanus.model.requests import DeleteRequest, IncomingField, InsertRequest, MutationReply
 from elanus.model.row_policies import RowAction
 from elanus.model.schema import DEFAULT_PARTITION
+from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
@@ -50,15 +52,17 @@ _TIMESTAMP: Final[Callable[[WriteReply], int]] = attrgetter("timestamp")
 class Writer:
     """Runs inserts, and passes deletes on. `upsert.Upserter` runs upserts."""
 
-    def __init__(self, runtime: Runtime, routes: ShardRouter, ids: IdSource, reader: Reader) -> None:
+    def __init__(
+        self, runtime: Runtime, routes: ShardRouter, ids: IdSource, reader: Reader, protocol: ClusterProtocol
+    ) -> None:
         self._runtime = runtime
         self._routes = routes
         self._ids = ids
-        self._deleter = Deleter(runtime, routes, reader)
+        self._deleter = Deleter(runtime, routes, reader, protocol)
         self._protected = ProtectedWriter(runtime.clock, routes, reader)
 
     async def insert(self, request: InsertRequest) -> MutationReply:
-        """Insert rows. A duplicate key yields two rows, unless the collection has unique keys: then the last wins."""
+        """Insert rows. Where an insert replaces rows, the last row of a key wins. Elsewhere all are stored."""
         check_collection(request)
         if request.is_partial:
             raise UnsupportedError("a partial update by insert")
@@ -77,7 +81,7 @@ class Writer:
                 return MutationReply(keys=None)
         columns = await run_or_offload(self._runtime.compute, checking_us(request), _whole_columns, rules, request)
         primary = entry.primary
-        route = _route_replacing if entry.has_unique_keys and primary.field_id in columns else _route
+        route = _route_replacing if entry.replaces_keys and primary.field_id in columns else _route
         if has_new_keys := primary.field_id not in columns:
             columns[primary.field_id] = await self._ids.draw_keys(primary, request.row_count, entry.view.key_floor)
         elif primary.auto_id:
@@ -121,9 +125,10 @@ def _route(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[Shar
 
 def _route_replacing(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[ShardWrite]:
     """Build upsert records from the last row of each key."""
-    ranks = key_ranks(batch.columns[entry.primary.field_id].values)
-    rows = newest_rows(ranks, np.arange(batch.row_count, dtype=np.uint64), -1)
-    batch = batch if len(rows) == batch.row_count else batch.take(np.sort(rows))
+    keys = batch.columns[entry.primary.field_id]
+    if len(keys) > 1 and len(pc.unique(keys.values)) < len(keys):
+        rows = newest_rows(key_ranks(keys.values), np.arange(len(keys), dtype=np.uint64), -1)
+        batch = batch.take(np.sort(rows))
     return upsert_records(entry, batch, batch.columns[entry.primary.field_id], partition_id)
 
 

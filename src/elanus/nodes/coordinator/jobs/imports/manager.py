@@ -13,7 +13,7 @@ so it resumes from there after any crash:
 4. With `auto_commit=false`, the job is stored as uncommitted, and waits for its client.
 5. The commit is announced in the manifests and then in each WAL. From there on, repeatable reads wait for its outcome.
    All rows get the highest of these records' timestamps, which lies above that of every such read without them.
-6. One commit publishes them in all shards and ends the job; with `write_mode=upsert`, it also deletes the earlier rows
+6. One commit publishes them in all shards and ends the job. If the job replaces rows, it also deletes the earlier ones
    of their keys (`replacement`). Placement loads them, and then shows them in all shards together.
 7. Only once reads see the rows does the record say so, and is the job reported as completed.
 
@@ -59,8 +59,8 @@ from elanus.model.imports import (
     ImportState,
     ImportTask,
     KeyCheckTask,
+    is_upsert,
     needs_commit,
-    replaces_rows,
     timeout_s_of,
 )
 from elanus.model.index import IndexDefinition
@@ -214,7 +214,7 @@ class ImportManager:
                 f"The number of jobs has reached the limit, please try again later. If your request is set to only "
                 f"import a single file, please consider importing multiple files in one request. maxJobNum={JOBS_MAX}"
             )
-        edits = manifest_edits.open_edits(job.job_id, collection.vchannels, replaces_rows=replaces_rows(job.options))
+        edits = manifest_edits.open_edits(job.job_id, collection.vchannels, replaces_rows=job.replaces_rows)
         await self._commit(edits, await definitions.logged(create(job), collection.vchannels[0]))
         try:
             await self._refresh(job.job_id)
@@ -406,7 +406,7 @@ class ImportManager:
         listing = await load_listing(self._context.objects, job.listing)
         import_group = partial(self._import_group, job, text_columns_of(listing))
         await gather_all([import_group(group, files) for group, files in enumerate(listing) if group not in finished])
-        if replaces_rows(job.options):
+        if job.replaces_rows:
             await self._check_keys(job)
         if job.options.get(WAIT_FOR_INDEX) != "false":
             with suppress(TooLargeError):  # Compaction splits such work.
@@ -639,9 +639,11 @@ class ImportManager:
         async def plan(vchannel: str) -> None:
             replacements[vchannel] = await self._find_replaced_rows(job, vchannel, committed_at)
 
-        if replaces_rows(job.options):
+        if job.replaces_rows:
             await gather_all(list(map(plan, vchannels)))
-        edits = manifest_edits.publish_edits(job.job_id, vchannels, committed_at, replacements)
+        edits = manifest_edits.publish_edits(
+            job.job_id, vchannels, committed_at, replacements, is_upsert=is_upsert(job.options)
+        )
         self._placement.begin_import(job.job_id, job.collection_id)
         try:
             await self._end(
@@ -660,11 +662,15 @@ class ImportManager:
         if state is None or progress is None:
             raise ImportFailedError(f"collection {job.collection} was dropped")
         manifest = state.manifest
-
+        searched = earlier_segments(manifest, committed_at)
+        replacing = ReplacingRows(progress.segments, committed_at, manifest.flushed_through)
+        if job.replaces_in_partition:
+            searched = [entry for entry in searched if entry.partition_id in job.partition_ids]
+            replacing = msgspec.structs.replace(replacing, staged_at=progress.timestamp)
         vectors: dict[int, tuple[DeletionVector, ...]] = {}
 
         async def resolve(segments: tuple[SegmentEntry, ...], node: Data, token: str) -> None:
-            oldest = min(entry.deletes_through for entry in segments)
+            oldest = min(progress.after, *(entry.deletes_through for entry in segments))
             task = ResolveDeletesTask(
                 collection_id=job.collection_id,
                 vchannel=vchannel,
@@ -672,13 +678,13 @@ class ImportManager:
                 files=tuple(file for file in manifest.deletes if file.through > oldest),
                 segments=segments,
                 token=token,
-                replacing=ReplacingRows(progress.segments, committed_at, manifest.flushed_through),
+                replacing=replacing,
             )
             vectors.update(await node.resolve_deletes(task))
 
         calls = [
             self._workers.run(vchannel, 0.0, partial(resolve, segments), is_urgent=True)  # Reads wait for it.
-            for segments in divide_segments(earlier_segments(manifest, committed_at))
+            for segments in divide_segments(searched)
         ]
         try:
             await gather_all([self._run_abortable(job, call) for call in calls])
@@ -711,7 +717,7 @@ class ImportManager:
             if marks[vchannel] < committed_at:
                 await owners.mark_log(vchannel, schema_version, after_timestamp=committed_at)
             # A merge forgets the job's start, so it must find the deletes since then in the manifest.
-            while not await owners.flush_deletes(vchannel, committed_at, with_rows=replaces_rows(job.options)):
+            while not await owners.flush_deletes(vchannel, committed_at, with_rows=job.replaces_rows):
                 self._existing(job)
                 await self._runtime.clock.sleep(CHECK_S)
         return committed_at

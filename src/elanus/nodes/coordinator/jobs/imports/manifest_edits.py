@@ -100,18 +100,23 @@ def announce_edits(job_id: int, timestamps: Mapping[str, int]) -> list[ShardEdit
 
 
 def publish_edits(
-    job_id: int, vchannels: Sequence[str], committed_at: int, replacements: Mapping[str, Replacement] | None
+    job_id: int,
+    vchannels: Sequence[str],
+    committed_at: int,
+    replacements: Mapping[str, Replacement],
+    *,
+    is_upsert: bool,
 ) -> list[ShardEdit]:
     """Return the edits that publish the import's segments, except those of partitions dropped meanwhile.
 
     Their rows get the timestamp `committed_at`. If that is 0, they keep that of the import's start. An import that
-    replaces rows passes its `replacements` by shard, and no earlier delete applies to it.
+    replaces rows passes its `replacements` by shard. No earlier delete applies to the rows of an upsert.
     """
 
     def dated(entry: SegmentEntry) -> SegmentEntry:
         if not committed_at:
             return entry
-        staged_at = committed_at if replacements else entry.timestamp_min
+        staged_at = committed_at if is_upsert else entry.timestamp_min
         return msgspec.structs.replace(
             entry, staged_at=staged_at, timestamp_min=committed_at, timestamp_max=committed_at
         )

@@ -1,4 +1,7 @@
-"""The commit of an import that replaces rows (`write_mode=upsert`), in one shard.
+"""The commit of an import that replaces rows, in one shard.
+
+With `write_mode=upsert`, it replaces them in all partitions. Without a mode, it replaces those of its own partition, if
+an insert would. A delete or write by key during such a job hides the imported row, which then replaces none.
 
 Once the shard is flushed through the commit's timestamp, every earlier row is in a sealed segment. A data node finds
 those that have an imported key, and writes deletion vectors with that timestamp. The commit adds them together with the

@@ -14,7 +14,7 @@ class Config:
     deployment: str
     """`standalone` or `embedded`. No seed chooses `cluster`, or `bucket`: one server on MinIO with a tiny cache."""
     keys: str
-    """`distinct`, `repeated`, `unique`, `automatic` or `stable`."""
+    """`default`, `repeated`, `unique`, `automatic` or `stable`."""
     has_text_keys: bool
     has_partition_key: bool
     has_policies: bool
@@ -35,6 +35,15 @@ class Config:
         return self.keys in ("automatic", "stable")
 
     @property
+    def replaces_in_partition(self) -> bool:
+        return self.keys == "default" and not self.has_partition_key
+
+    @property
+    def repeats_keys(self) -> bool:
+        """Whether inserts give a key several rows, at least in different partitions."""
+        return self.keys == "repeated" or (self.replaces_in_partition and not self.has_policies)
+
+    @property
     def purges_soon(self) -> bool:
         return "compaction.retention_ms" in self.settings and not self.has_history
 
@@ -46,7 +55,7 @@ class Config:
 def choose_config(seed: int) -> Config:
     """Return the seed's configuration. Any 15 consecutive seeds have each kind of key in each deployment."""
     rng = random.Random(f"config {seed}")
-    keys = ("distinct", "repeated", "unique", "automatic", "stable")[seed % 5]
+    keys = ("default", "repeated", "unique", "automatic", "stable")[seed % 5]
     deployment = ("standalone", "standalone", "embedded")[seed % 3]
     settings = {
         "compaction.enabled": rng.choice(("true", "false")),

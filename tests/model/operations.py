@@ -43,19 +43,34 @@ def operation(weight: float) -> Callable[[Callable[..., None]], Callable[..., No
 
 
 # --- rows -----------------------------------------------------------------------------------------------------------
-@operation(10)
-def insert(session: Session, count: int = 0, partition: str = "") -> None:
-    state, partition = session.state, partition or session.choose_partition()
-    rows = [session.new_row() for _ in range(count or session.rng.choice((1, 20, session.config.row_count // 2)))]
-    if session.config.keys in ("repeated", "unique"):
-        for row, stored in zip(rows, session.sample(newest_by_key(state.rows)), strict=False):
-            row["id"] = stored["id"]
-    keys = session.client.insert(NAME, rows, partition_name=partition, **session.acting_as())["ids"]
+def _reuse_keys(session: Session, rows: list[Row], partition: str) -> None:
+    """Give some of the rows the key of a stored one, as far as the configuration has such writes."""
+    config = session.config
+    stored = session.state.rows
+    if config.replaces_in_partition and not config.repeats_keys:
+        stored = tuple(session.state.select(EVERY_ROW.matches, partition=partition or "_default"))
+    if config.keys in ("repeated", "unique") or config.replaces_in_partition:
+        for row, old in zip(rows, session.sample(newest_by_key(stored)), strict=False):
+            row["id"] = old["id"]
+
+
+def _record_insert(session: Session, rows: list[Row], partition: str) -> None:
+    """Add inserted or imported rows to the model."""
+    state, partition = session.state, partition or "_default"
     if session.config.keys == "unique":
         state = state.delete(rows)
-    session.state = state.insert(
-        row | {"id": key, "partition": partition or "_default"} for row, key in zip(rows, keys, strict=True)
-    )
+    elif session.config.replaces_in_partition:
+        state = state.delete(rows, partition)
+    session.state = state.insert(row | {"partition": partition} for row in rows)
+
+
+@operation(10)
+def insert(session: Session, count: int = 0, partition: str = "") -> None:
+    partition = partition or session.choose_partition()
+    rows = [session.new_row() for _ in range(count or session.rng.choice((1, 20, session.config.row_count // 2)))]
+    _reuse_keys(session, rows, partition)
+    keys = session.client.insert(NAME, rows, partition_name=partition, **session.acting_as())["ids"]
+    _record_insert(session, [row | {"id": key} for row, key in zip(rows, keys, strict=True)], partition)
 
 
 @operation(12)
@@ -116,7 +131,8 @@ def delete_by_filter(session: Session) -> None:
     call = partial(session.client.delete, NAME, filter=condition.text, **options)
     if not is_refused(call, state.unloaded(partition)):
         call()
-        session.state = state.delete(state.select(condition.matches, principal, partition), partition)
+        for name in [partition] if partition else state.partitions:
+            session.state = session.state.delete(state.select(condition.matches, principal, name), name)
 
 
 @operation(8)
@@ -126,7 +142,7 @@ def update(session: Session) -> None:
     source = session.new_row() | ({"owner": principal} if principal else {})
     values = {name: source[name] for name in session.rng.sample(FIELDS[1:], 2)}
     text, matches = condition
-    if session.config.keys == "repeated":  # An update is refused if only some rows of a key match.
+    if session.config.repeats_keys:  # An update is refused if only some rows of a key match.
         keys = [row["id"] for row in session.sample(state.select(matches))]
         text, matches = f"id in {json.dumps(keys, ensure_ascii=False)}", lambda row: row["id"] in keys
     options = {"partition_name": partition, **session.acting_as(principal)}
@@ -160,7 +176,7 @@ def undelete(session: Session) -> None:
 
 
 def _can_import(session: Session) -> bool:
-    return session.config.keys in ("distinct", "repeated") and session.config.deployment != "bucket"
+    return session.config.keys in ("default", "repeated") and session.config.deployment != "bucket"
 
 
 def _start_import(session: Session, rows: list[Row], partition: str, **options: str) -> str:
@@ -187,8 +203,9 @@ def bulk_import(session: Session) -> None:
     if not _can_import(session):
         return
     rows, partition = [session.new_row() for _ in range(100)], session.choose_partition()
+    _reuse_keys(session, rows, partition)
     _wait_for_import(session, _start_import(session, rows, partition), "Completed")
-    session.state = session.state.insert(row | {"partition": partition or "_default"} for row in rows)
+    _record_insert(session, rows, partition)
 
 
 @operation(3)
@@ -209,9 +226,7 @@ def staged_import(session: Session) -> None:
     if not _can_import(session):
         return
     rows, partition = [session.new_row() for _ in range(100)], session.choose_partition()
-    if session.config.keys == "repeated":
-        for row, stored in zip(rows, session.sample(newest_by_key(session.state.rows)), strict=False):
-            row["id"] = stored["id"]
+    _reuse_keys(session, rows, partition)
     job_id = _start_import(session, rows, partition, auto_commit="false")
     _wait_for_import(session, job_id, "Uncommitted")
     deleted = session.sample(rows)
@@ -223,8 +238,7 @@ def staged_import(session: Session) -> None:
     check_reads(session)
     session.deployment.post("/v2/vectordb/jobs/import/commit", jobId=job_id)
     _wait_for_import(session, job_id, "Completed")
-    committed = (row for row in rows if row not in deleted)
-    session.state = session.state.insert(row | {"partition": partition or "_default"} for row in committed)
+    _record_insert(session, [row for row in rows if row not in deleted], partition)
 
 
 # --- segments and definitions ---------------------------------------------------------------------------------------

@@ -73,6 +73,8 @@ class Session:
         properties = {"rls.enabled": str(config.has_policies), **config.properties}
         if config.keys in ("unique", "stable"):
             properties[f"primary_key.{config.keys}"] = "true"
+        if config.keys == "repeated":
+            properties["primary_key.unique"] = "false"
         if config.has_ttl_field:
             schema.add_field("expires", DataType.TIMESTAMPTZ, nullable=True)
             properties["ttl_field"] = "expires"

@@ -20,7 +20,6 @@ from elanus.model.errors import CollectionNotFoundError, ReadTimeoutError
 from elanus.model.imports import (
     AUTO_COMMIT,
     WRITE_MODE,
-    WRITE_MODES,
     ImportJobsRequest,
     ImportRequest,
     ImportState,
@@ -117,7 +116,7 @@ class RepeatedReadWorker(Worker):
     async def do_import(self) -> None:
         keys = list(itertools.islice(self._numbers, IMPORTED_ROWS))
         name = f"import/{keys[0]}.json"
-        options = {AUTO_COMMIT: self._rng.choice(("true", "false")), WRITE_MODE: self._rng.choice(WRITE_MODES)}
+        options = {AUTO_COMMIT: self._rng.choice(("true", "false")), **self._rng.choice(({}, {WRITE_MODE: "upsert"}))}
         if is_upsert(options):
             keys += self._rng.sample(range(KEY_COUNT), 3)
         await self._objects.put(name, json.dumps(rows(keys, keys[0])).encode())

@@ -12,7 +12,7 @@ import contextvars
 import gc
 import itertools
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -26,6 +26,7 @@ from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.scan.faiss_kernels import initialize_thread
+from elanus.model.properties import UNIQUE_KEYS_PROPERTY
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
@@ -57,7 +58,7 @@ from elanus.testing.sim.plan import LASTS_S, Plan
 from elanus.testing.sim.repeated_read_workload import TIMELINE, RepeatedReadWorker
 from elanus.testing.sim.standalone import Standalone
 from elanus.testing.sim.trace import Trace
-from elanus.testing.sim.unique_workload import UniqueKeysWorker, create_unique_collection
+from elanus.testing.sim.unique_workload import InsertedKeys, UniqueKeysWorker, create_unique_collections
 from elanus.testing.sim.workload import FIELDS, MAIN, PARTITIONS, DdlClient, Record, Score, UnknownOutcome, Worker
 
 LASTS_S_MAX: Final = 120.0
@@ -202,7 +203,7 @@ class Run:
             site = ClientSite(self, f"rival-{number}")
             rival = ConflictWorker(site, plan.load, self.record, random.Random(f"{plan.seed} rival {number}"), versions)
             working.append(site.incarnation.start(rival.run(), site.name))
-        inserted: set[int] = set()
+        inserted: InsertedKeys = defaultdict(set)
         for number in range(1, plan.load.unique_writers + 1):
             site = ClientSite(self, f"writer-{number}")
             writer = UniqueKeysWorker(site, plan.load, self.record, random.Random(f"{plan.seed} {site.name}"), inserted)
@@ -238,12 +239,12 @@ class Run:
                     shard_count=self.plan.shard_count,
                     replicas=load.replicas,
                     index_type=load.index_type,
-                    properties=QUOTAS,
+                    properties={**QUOTAS, UNIQUE_KEYS_PROPERTY: "false"},  # An insert that applies twice then shows.
                 )
                 for partition in PARTITIONS[1:]:
                     await client.create_partition(partition)
                 if load.unique_writers:
-                    await create_unique_collection(site, self.plan.shard_count)
+                    await create_unique_collections(site, self.plan.shard_count)
                 if load.restores:
                     await create_history_collection(site, self.plan.shard_count)
                 if load.changes:

@@ -142,10 +142,10 @@ def test_new_keys_leave_hardly_a_delete(is_loaded: bool, has_text_keys: bool) ->
     play(scenario)
 
 
-def test_a_key_is_replaced_after_a_shard_has_forgotten_a_running_import() -> None:
+def test_inserts_replace_the_rows_of_an_import_that_the_shards_manifest_does_not_show() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create()
+        await client.create(load=False)  # The coordinator then sends the shard no manifests.
         job = await start_import(world, rows([1, 2, 3], 1), auto_commit="false")
         await client.insert(rows([1], 2))
         await client.flush()
@@ -153,6 +153,7 @@ def test_a_key_is_replaced_after_a_shard_has_forgotten_a_running_import() -> Non
         await client.insert(rows([2], 2))
         await commit(world, job)
         await client.insert(rows([3], 3))
+        await client.load()
         assert (await client.values(), await client.count()) == ({1: 2, 2: 2, 3: 3}, 3)
         await client.drop()
 

@@ -68,11 +68,11 @@ def by_job(url: str, directory: Path, dimension: int) -> Callable[[], float | No
     schema.add_field("text", DataType.VARCHAR, max_length=200)
     schema.add_field("vector", DataType.FLOAT_VECTOR, dim=dimension)
     client.create_collection(NAME, schema=schema)
-    return start_job(url, "append")
+    return start_job(url)
 
 
-def start_job(url: str, write_mode: str) -> Callable[[], float | None]:
-    files, options = [[f"import/{NAME}.parquet"]], {"write_mode": write_mode}
+def start_job(url: str, **options: str) -> Callable[[], float | None]:
+    files = [[f"import/{NAME}.parquet"]]
     job = bulk_import(url=url, collection_name=NAME, files=files, options=options).json()["data"]["jobId"]
 
     def memory_mib() -> float | None:
@@ -86,7 +86,7 @@ def start_job(url: str, write_mode: str) -> Callable[[], float | None]:
 
 def by_replacing_job(url: str, directory: Path, dimension: int) -> Callable[[], float | None]:
     """Start a job that replaces every row of an earlier one."""
-    return start_job(url, "upsert")
+    return start_job(url, write_mode="upsert")
 
 
 def by_command(url: str, directory: Path, dimension: int) -> Callable[[], float | None]:

@@ -125,7 +125,7 @@ def test_skipping_the_named_write_keeps_all_others(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(Shard, "apply", fail_on_two_rows)
         await world.restart()
         (reason,) = await reasons(world, ConditionKind.QUARANTINED)
-        assert "rows: 2, deletes: 0" in reason
+        assert "rows: 2, deletes: 2" in reason
         skipped.extend(["unknown@1", *re.findall(r"log\.skip_records=([^,]+)", reason)])
         await world.restart()
         assert await client.ids() == [1, 4]

@@ -29,8 +29,8 @@ from elanus.meta.catalog import (
 from elanus.meta.manifests import Manifests
 from elanus.meta.records import (
     COLLECTIONS,
-    DYNAMIC_INPUTS_VERSION,
     INTENTS,
+    REPLACED_KEYS_VERSION,
     AccessRecord,
     Alias,
     Balancing,
@@ -139,7 +139,7 @@ def test_records_round_trip(record: CatalogRecord) -> None:
     with pytest.raises(CorruptedError, match="here"):
         decode(Manifest, data, "here")
     version, kind, fields = msgspec.msgpack.decode(data)
-    newest = DYNAMIC_INPUTS_VERSION if isinstance(record, Collection) else version
+    newest = REPLACED_KEYS_VERSION if isinstance(record, Collection) else version
     newer = msgspec.msgpack.encode((newest + 1, kind, fields))
     with pytest.raises(NewerFormatError, match="here"):
         decode(type(record), newer, "here")

@@ -23,7 +23,7 @@ from elanus.model.types import DataType
 from elanus.nodes.coordinator.jobs import index_builds
 from elanus.nodes.coordinator.jobs.compaction import policy as compaction_policy
 from elanus.nodes.query import bundles
-from elanus.testing.client import STRONG
+from elanus.testing.client import REPEATED_KEYS, STRONG
 from elanus.testing.harness.standalone import Options, World
 from elanus.testing.thresholds import as_environment
 from tests.nodes.node_calls import Client, at, python_values, row, run
@@ -129,7 +129,9 @@ class Player:
                 model.delete(what, partition)
             case _:
                 reply = await client.delete(f"value < {what}")
-                model.delete([key for key, rows in model.rows.items() if any(one.value < what for one in rows)], "")
+                matches = {(key, one.partition) for key, rows in model.rows.items() for one in rows if one.value < what}
+                for key, home in matches:
+                    model.delete([key], home)
         if reply.timestamp:
             self.past = [*self.past, (reply.timestamp, model.newest())][-MOST_PAST:]
 
@@ -189,7 +191,7 @@ class Player:
             assert await client.values(consistency=at(timestamp), iterator=True) == then
 
     async def play(self, steps: list[Any]) -> None:
-        await self.client.create(shard_count=2)
+        await self.client.create(shard_count=2, properties=REPEATED_KEYS)
         await self.client.create_partition("p")
         for step in steps:
             self.turn += 1

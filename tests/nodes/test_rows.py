@@ -13,6 +13,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.timestamp import compose
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.streaming.delegator import READ_WAIT_S
+from elanus.testing.client import REPEATED_KEYS
 from elanus.testing.harness.standalone import World
 from tests.nodes.node_calls import FIELDS, ID, NAME, TEXT_ID, VALUE, VECTOR, Client, at, refused, row, rows
 
@@ -99,7 +100,7 @@ def test_delete_by_filter_and_in_a_partition(composed: Any) -> None:
 def test_duplicate_key_is_counted_twice_but_returned_once(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create()
+        await client.create(properties=REPEATED_KEYS)
         await client.insert([row(1, 1), row(2, 2)])
         await client.insert([row(1, 10)])
         await client.flush()

@@ -17,6 +17,7 @@ from elanus.meta.store import validate
 from elanus.model.errors import NotPermittedError
 from elanus.model.requests import AlterPropertiesRequest, QueryRequest
 from elanus.model.row_policies import RowAccessDeniedError, RowAction, RowPolicy, RowSecurityLimitError
+from elanus.nodes.cluster.protocol_version import OLDEST_VERSION
 from elanus.testing.client import Client
 from elanus.testing.harness.standalone import World, play
 from elanus.wire.auth.authorize import AccessGate
@@ -157,6 +158,7 @@ def test_restored_tags_fit_the_limits_of_a_transaction() -> None:
 def test_no_earlier_release_can_serve_a_protected_collection() -> None:
     async def scenario(world: World) -> None:
         server = Server(world)
+        world.process.leader.context.protocol.active = OLDEST_VERSION  # The newest adds a higher format version.
         await server.create(shards=1)
         (before,) = await world.meta.range(COLLECTIONS)
         await server.protect()

@@ -15,7 +15,7 @@ from elanus.model.requests import CollectionRequest
 from elanus.nodes.protocols.contracts import ShardWrite
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.objects import paths
-from elanus.testing.client import ID, Client, sent
+from elanus.testing.client import ID, REPEATED_KEYS, Client, sent
 from elanus.testing.harness.standalone import World, play
 from tests.row_security.reference import (
     PRINCIPALS,
@@ -111,16 +111,16 @@ def _row(key: int, owner: str | None) -> Row:
     return random_row(random.Random(key), key, owner=owner)
 
 
-async def _owned(world: World, **schema: Any) -> Server:
+async def _owned(world: World, properties: dict[str, str] | None = None, **schema: Any) -> Server:
     server = Server(world)
-    await server.create(properties={"rls.enabled": True}, **schema)
+    await server.create(properties={"rls.enabled": True, **(properties or {})}, **schema)
     await server.add_policy("own")
     return server
 
 
 def test_a_foreign_key_cannot_be_reused_and_nothing_is_half_written() -> None:
     async def scenario(world: World) -> None:
-        server = await _owned(world)
+        server = await _owned(world, REPEATED_KEYS)
         await server.post("entities/insert", data=[_row(1, "bo"), _row(2, None)], skipRls=True)
         own = [_row(key, "ada") for key in range(10, 20)]
         for path in ("entities/insert", "entities/upsert", "/v1/vector/insert", "/v1/vector/upsert"):

@@ -15,7 +15,7 @@ from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
 from elanus.nodes.coordinator.backup import capture
 from elanus.nodes.data.node import DataNode
 from elanus.objects.posix import open_posix
-from elanus.testing.client import Client, row, rows
+from elanus.testing.client import REPEATED_KEYS, Client, row, rows
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World, play
 from tests.backup.test_history import HOUR, count_as_of, now, restore
@@ -107,7 +107,7 @@ class ReadOnly(Options, frozen=True, kw_only=True):
 def test_a_read_only_store_waits_for_no_commit(write_mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create(shard_count=2)
+        await client.create(shard_count=2, properties=REPEATED_KEYS)
         await client.insert(rows(range(10)))
         is_announced = asyncio.Event()
 

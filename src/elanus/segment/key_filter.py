@@ -62,11 +62,12 @@ class GrowingFilter:
 
     def add(self, keys: Values) -> None:
         """Add the column's next keys."""
-        if len(keys) > self._free_count or not self._chain:
-            self._free_count = max(len(keys), 2 * self.key_count, _CHUNK_KEYS)
+        if len(keys) > self._free_count:
+            self._free_count = max(len(keys), 2 * self.key_count)
             self._chain.append(np.zeros(filter_words(self._free_count), np.uint64))
             self.nbytes += self._chain[-1].nbytes
-        _set_bits(self._chain[-1], keys)
+        if len(keys):
+            _set_bits(self._chain[-1], keys)
         self._free_count -= len(keys)
         self.key_count += len(keys)
 

@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from elanus.base.runtime.backoff import Backoff
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type
+from elanus.model.properties import UNIQUE_KEYS_PROPERTY
 from elanus.model.requests import (
     CollectionRequest,
     CompactRequest,
@@ -48,6 +49,8 @@ VECTOR: Final = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"di
 VALUE: Final = FieldSchema(0, "value", DataType.INT64)
 NAME: Final = FieldSchema(0, "name", DataType.VARCHAR, nullable=True, type_params={"max_length": "32"})
 FIELDS: Final = (ID, VECTOR, VALUE, NAME)
+REPEATED_KEYS: Final = {UNIQUE_KEYS_PROPERTY: "false"}
+"""The properties of a collection in which an insert replaces nothing."""
 
 POLL_S: Final = 0.1
 POLL_S_MAX: Final = 1.0

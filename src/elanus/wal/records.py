@@ -39,9 +39,14 @@ _HEAD_KEY: Final = b"elanus.record"
 _HEAD_START: Final = re.compile(rb"[\x80-\x8f]\xa7version")
 """A MessagePack map and its first key. No user data precedes it in a record."""
 _PARTITION: Final = "partition"
+_KEYS: Final = 0
+_SCOPES: Final = 1
+"""The columns of `_Head.delete_keys`. The second has `WriteRecord.delete_partition_ids`."""
 
 
 class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A sixteenth field would change the map's header, by which `_HEAD_START` finds it."""
+
     version: int
     vchannel: str
     timestamp: int
@@ -57,7 +62,6 @@ class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
     awaited_version: int = 0
     precedes_swap: bool = False
     analyzers: dict[int, str] | None = None
-    delete_partition_ids: list[int] | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -75,7 +79,8 @@ def encode_record(record: Record) -> pa.Buffer:
         columns[_PARTITION] = Column(record.partition_ids)
     deletes = b""
     if (keys := record.delete_keys) is not None:
-        deletes = encode_batch(Batch(len(keys), {0: keys})).to_pybytes()
+        scopes = {} if record.delete_partition_ids is None else {_SCOPES: Column(record.delete_partition_ids)}
+        deletes = encode_batch(Batch(len(keys), {_KEYS: keys} | scopes)).to_pybytes()
     head = _Head(
         record.format_version,
         record.vchannel,
@@ -90,7 +95,6 @@ def encode_record(record: Record) -> pa.Buffer:
         awaited_version=record.awaited_version,
         precedes_swap=record.precedes_swap,
         analyzers=record.analyzers,
-        delete_partition_ids=None if record.delete_partition_ids is None else record.delete_partition_ids.tolist(),
     )
     return _stream(head, columns)
 
@@ -130,19 +134,20 @@ def _decode(data: bytes | memoryview) -> Record:
         batches = list(reader)
     for batch in batches:
         batch.validate()  # Checks buffer sizes only, in constant time for each column.
+    deletes = {} if head.delete_count < 0 else decode_batch(head.delete_keys, head.delete_count).columns
     return _ddl_record(head) or WriteRecord(
         head.vchannel,
         head.timestamp,
         head.schema_version,
         *_rows(batches[0] if batches else None, head.row_count),
-        _keys(head),
+        deletes.get(_KEYS),
         head.delete_partition_id,
         head.write_id,
         head.read_timestamp,
         head.awaited_version,
         head.precedes_swap,
         head.analyzers,
-        None if head.delete_partition_ids is None else np.array(head.delete_partition_ids, np.int64),
+        np.asarray(deletes[_SCOPES].values) if _SCOPES in deletes else None,
     )
 
 
@@ -180,10 +185,6 @@ def _rows(record: pa.RecordBatch | None, row_count: int) -> tuple[Batch | None, 
     batch = Batch(row_count, {int(name): from_arrow(record.column(name)) for name in names})
     partition_ids = np.asarray(from_arrow(record.column(_PARTITION)).values)
     return batch, partition_ids
-
-
-def _keys(head: _Head) -> Column | None:
-    return None if head.delete_count < 0 else decode_batch(head.delete_keys, head.delete_count).columns[0]
 
 
 def noop_record(pchannel: str, timestamp: int) -> DdlRecord:

@@ -44,6 +44,7 @@ from elanus.objects.import_sources import ImportSources
 from elanus.objects.posix import PosixObjectStore
 from elanus.objects.store import Content, FileVersion, size_of
 from elanus.rows import files
+from elanus.testing.client import REPEATED_KEYS
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World, outcome, play
 from tests.nodes.node_calls import VALUE, VECTOR, Client, refused, row, rows
@@ -176,7 +177,7 @@ def test_the_documented_number_of_files_fits_with_the_names_of_spark() -> None:
 def test_a_repeated_idempotency_key_starts_no_second_import() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create()
+        await client.create(properties=REPEATED_KEYS)
         await _put(world, "import/a.json", rows(range(10)))
         first, concurrent = await asyncio.gather(*(_begin(world, "import/a.json", idempotency_key="a") for _ in "12"))
         await world.crash()

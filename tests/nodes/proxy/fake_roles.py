@@ -32,7 +32,7 @@ from elanus.model.errors import (
 )
 from elanus.model.history import LeaseReply, LeaseRequest
 from elanus.model.index import IndexDefinition
-from elanus.model.reads import Hits, QueryResult, ShardRead
+from elanus.model.reads import PARTITION_IDS_ID, Hits, QueryResult, ShardRead
 from elanus.model.requests import (
     AliasReply,
     AliasRequest,
@@ -296,11 +296,14 @@ class FakeStreaming:
         if read.count_only:
             return QueryResult(row_count=len(rows), read_timestamp=at)
         rows = rows if read.limit < 0 else rows[: read.limit]
+        fields = self._fields(shard, rows, read.output_field_ids)
+        if read.with_partitions:
+            fields[PARTITION_IDS_ID] = Column(np.array([row.partition_id for row in rows], np.int64))
         return QueryResult(
             row_count=len(rows),
             keys=column_of(shard.schema.primary, [row.key for row in rows]),
             timestamps=np.array([row.timestamp for row in rows], np.uint64),
-            fields=self._fields(shard, rows, read.output_field_ids),
+            fields=fields,
             read_timestamp=at,
             read_position=Position(1, shard.sequence),
         )

@@ -14,7 +14,7 @@ from elanus.model.requests import (
     WriteCondition,
 )
 from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.testing.client import Client, row, rows
+from elanus.testing.client import REPEATED_KEYS, Client, row, rows
 from elanus.testing.harness.standalone import World, play
 
 
@@ -112,7 +112,7 @@ def test_an_export_needs_every_partition() -> None:
 def test_a_search_iterator_returns_the_fields_of_the_row_that_it_ranked(filter: str) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create(shard_count=2)
+        await client.create(shard_count=2, properties=REPEATED_KEYS)
         await client.insert(rows(range(4), 1))
         await client.insert([row(50 + key, 2, id=key) for key in range(4)])
         params = {"iterator": "True", "search_iter_v2": "True", "search_iter_batch_size": "10"}

@@ -17,7 +17,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.nodes.cluster.protocol_version import REPLACES_KEYS
 from elanus.nodes.streaming.shard import Shard
-from elanus.testing.client import FIELDS, TEXT_ID, Client, row, rows
+from elanus.testing.client import FIELDS, REPEATED_KEYS, TEXT_ID, Client, row, rows
 from elanus.testing.harness.standalone import Options, World, play
 from tests.timeline.test_import_commit import wait_for
 
@@ -168,8 +168,7 @@ def test_an_import_may_not_repeat_a_key_unless_the_property_allows_it() -> None:
             await start_import(world, rows([1]), write_mode="append")
         job = await start_import(world, rows([1, 2, 1]))
         assert "primary key 1 is in more than one row" in await wait_for(world, job, ImportState.FAILED)
-        repeated = {"primary_key.unique": "false"}
-        await world.proxy.alter_collection(AlterPropertiesRequest(collection="c", properties=repeated))
+        await world.proxy.alter_collection(AlterPropertiesRequest(collection="c", properties=REPEATED_KEYS))
         await wait_for(world, await start_import(world, rows([1, 2, 1]), write_mode="append"), ImportState.COMPLETED)
         await client.insert(rows([2]))
         assert await client.count() == 4

@@ -22,7 +22,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.nodes.proxy.writes import row_edits
 from elanus.quotas.errors import RateLimitError
-from elanus.testing.client import FIELDS, ID, NAME, VALUE, Client, row, rows, sent
+from elanus.testing.client import FIELDS, ID, NAME, REPEATED_KEYS, VALUE, Client, row, rows, sent
 from elanus.testing.harness.standalone import Options, World, play
 from tests.backup.test_history import HOUR, alter, now, restore
 from tests.row_security.reference import RefusedError, Server
@@ -77,7 +77,7 @@ def test_beside_other_writers_no_update_is_lost_and_no_row_returns(seed: int) ->
 
 def test_an_update_destroys_no_row_that_shares_a_key() -> None:
     async def scenario(world: World) -> None:
-        client = await create(world, 2)
+        client = await create(world, 2, properties=REPEATED_KEYS)
         await client.create_partition("other")
         await client.insert([row(1, 5)], partition="other")
         assert await edit(world, filter="id == 1", set={"name": None}) == (2, 2)

@@ -17,6 +17,7 @@ from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.delegator import READ_WAIT_S
 from elanus.segment.formats import mapped_column
 from elanus.segment.formats.key_index import KeyIndex
+from elanus.testing.client import REPEATED_KEYS
 from elanus.testing.harness.standalone import Options, World, play
 from tests.containment.stores import DAMAGES, ROW_COUNT, disk_of, fill, keys_of, path_of
 from tests.nodes.node_calls import FIELDS, TEXT_ID, Client, refused, row, rows, run
@@ -103,7 +104,7 @@ def test_gets_and_deletes_of_scattered_keys_visit_few_segments(codec: bool, monk
 
     async def scenario(world: World) -> None:
         client = Client(world, fields=(TEXT_ID, *FIELDS[1:]))
-        await client.create()
+        await client.create(properties=REPEATED_KEYS)
         for first in range(12):
             await client.insert([row(one, id=f"k{one:03d}") for one in range(first, 240, 12)])
             await client.flush()

@@ -20,6 +20,7 @@ from elanus.model.requests import CollectionRequest
 from elanus.nodes.proxy.reads import search_iterator
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.search_iterator import page_end
+from elanus.testing.client import REPEATED_KEYS
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import Client, at, python_values, refused, row, rows, run
 
@@ -50,7 +51,7 @@ def test_the_preview_does_not_change_the_ranking(tie_size: int, monkeypatch: pyt
 
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create()
+        await client.create(properties=REPEATED_KEYS)
         await client.insert([row(key, vector=[float(key // tie_size), 0.0]) for key in range(15)])
         await client.insert([row(0, vector=[99.0, 0.0])])  # A repeated key, beyond the preview.
         assert await iterated(client, 3) == np.arange(15).reshape(5, 3).tolist()

@@ -14,7 +14,7 @@ from elanus.nodes.proxy.reads import hybrid
 from elanus.nodes.proxy.reads.fetch_by_key import fetch_by_key
 from elanus.search import locations
 from elanus.search.plan.searches import SegmentSearchPlan
-from elanus.testing.client import STRONG, Client, python_values, row
+from elanus.testing.client import REPEATED_KEYS, STRONG, Client, python_values, row
 from elanus.testing.harness.standalone import Options, World, play
 from tests.nodes.reads.test_read_plan import NO_MERGES
 
@@ -40,7 +40,7 @@ def test_a_hybrid_search_fetches_the_rows_that_it_ranked(shard_count: int) -> No
 
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create(shard_count=shard_count)
+        await client.create(shard_count=shard_count, properties=REPEATED_KEYS)
         await client.insert([row(key, 10 * key) for key in range(30)])
 
         async def write_and_fetch(*arguments: Any) -> Any:

@@ -9,7 +9,7 @@ import pytest
 
 from elanus.nodes.query import sealed_reader
 from elanus.nodes.query.sealed_reader import SealedReader
-from elanus.testing.client import Client, row
+from elanus.testing.client import REPEATED_KEYS, Client, row
 from elanus.testing.harness.standalone import Options, World, play
 from tests.nodes.reads.test_read_plan import NO_MERGES
 
@@ -28,7 +28,7 @@ def test_replaced_rows_are_left_out(layout: str) -> None:
 
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create(properties=NO_MERGES)
+        await client.create(properties=NO_MERGES | REPEATED_KEYS)
         for number in range(4):
             batch = [(key, rng.randrange(10) + 5 * (3 - number)) for key in rng.sample(range(16), 10)]
             written.extend(batch)

@@ -19,6 +19,7 @@ from elanus.model.reads import Hits
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.nodes.proxy.reads.reader import Reader
+from elanus.testing.client import REPEATED_KEYS
 from elanus.testing.harness.standalone import World
 from tests.nodes.node_calls import FIELDS, ID, NAME, TEXT_ID, VALUE, VECTOR, Client, python_values, refused, row, rows
 from tests.nodes.reads.test_explain import WIDE, on_cluster, on_server, search
@@ -190,7 +191,7 @@ def test_a_row_written_after_the_search_is_not_visible(monkeypatch: pytest.Monke
 def test_a_repeated_key_is_judged_by_its_rows_that_pass_the_filter() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create()
+        await client.create(properties=REPEATED_KEYS)
         await client.insert(rows(range(30), 1))
         await client.flush()
         await client.insert([row(20, 2, vector=[0, 0])])

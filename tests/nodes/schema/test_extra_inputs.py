@@ -97,7 +97,10 @@ def test_a_dropped_input_loses_its_terms_while_searches_go_on(is_erased: bool, m
             )
             assert (await client.proxy.describe_collection(COLLECTION)).schema.functions[0].params == left
             await world.restart()
-        assert world.process.leader.catalog.collection(COLLECTION).record.format_version == EXTRA_INPUTS_VERSION
+        assert (
+            replace(world.process.leader.catalog.collection(COLLECTION).record, replaces_keys=False).format_version
+            == EXTRA_INPUTS_VERSION
+        )
 
     run(scenario)
 
@@ -143,7 +146,10 @@ def test_a_function_of_the_dynamic_field_raises_the_format_version() -> None:
     async def scenario(world: World) -> None:
         await world.proxy.create_collection(dynamic_creation())
         await world.restart()
-        assert world.process.leader.catalog.collection(COLLECTION).record.format_version == DYNAMIC_INPUTS_VERSION
+        assert (
+            replace(world.process.leader.catalog.collection(COLLECTION).record, replaces_keys=False).format_version
+            == DYNAMIC_INPUTS_VERSION
+        )
 
     run(scenario)
 

@@ -16,6 +16,7 @@ from elanus.model.errors import RequestError
 from elanus.model.requests import ChangeFunctionRequest, CreateCollectionRequest
 from elanus.model.schema import CollectionSchema, FunctionSchema
 from elanus.model.types import FunctionType
+from elanus.nodes.cluster.protocol_version import OLDEST_VERSION
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.harness.standalone import World
 from tests.backup.backup_worlds import restore_into_world, take
@@ -74,6 +75,7 @@ def test_a_collection_with_the_parameter_is_restored() -> None:
 )
 def test_format_version_and_warning(params: dict[str, str], version: int, is_ignored: bool) -> None:
     async def scenario(world: World) -> None:
+        world.process.leader.context.protocol.active = OLDEST_VERSION  # The newest adds a higher format version.
         await world.proxy.create_collection(creation(**params))
         (record,) = (stored.record for stored in world.process.leader.catalog.collections.values())
         assert record.schema.functions[0].params == embedding(**params).params

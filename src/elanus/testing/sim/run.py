@@ -26,7 +26,6 @@ from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.scan.faiss_kernels import initialize_thread
-from elanus.model.properties import UNIQUE_KEYS_PROPERTY
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
@@ -38,7 +37,7 @@ from elanus.nodes.streaming.shard_plan import SEARCH_PLANS
 from elanus.nodes.streaming.shard_reader import count_reads
 from elanus.objects.cache import CachedObjectStore
 from elanus.objects.store import ObjectStore
-from elanus.testing.client import Client
+from elanus.testing.client import REPEATED_KEYS, Client
 from elanus.testing.fakes.small_cache import open_small_cache
 from elanus.testing.fakes.virtual_time import Deadlock
 from elanus.testing.history import GuaranteeViolation
@@ -239,7 +238,7 @@ class Run:
                     shard_count=self.plan.shard_count,
                     replicas=load.replicas,
                     index_type=load.index_type,
-                    properties={**QUOTAS, UNIQUE_KEYS_PROPERTY: "false"},  # An insert that applies twice then shows.
+                    properties=QUOTAS | REPEATED_KEYS,  # An insert that applies twice then shows.
                 )
                 for partition in PARTITIONS[1:]:
                     await client.create_partition(partition)

@@ -87,10 +87,10 @@ def advise_on_key(params: Mapping[str, str]) -> str:
 
 
 def list_url_keys(url: str) -> list[str]:
-    """Return the keys in a URL, as they are written there."""
+    """Return the keys in a URL, both as they are written there and decoded."""
     _, login, rest = _split_url(url)
-    values = [pair[3] for pair in _QUERY_PAIR.finditer(rest) if _is_query_key(pair)]
-    return [login, *values] if login else values
+    keys = [login, *(pair[3] for pair in _QUERY_PAIR.finditer(rest) if _is_query_key(pair))]
+    return [spelling for key in keys if key for spelling in dict.fromkeys((key, unquote(key)))]
 
 
 def mask_url(url: str) -> str:

@@ -114,6 +114,8 @@ class ChangeFunctionRequest(CollectionRequest, frozen=True, kw_only=True):
 
     function: FunctionSchema | None = None
     name: str | None = None
+    vector_changes: tuple[str, ...] = ()
+    """The altered parameters that give other vectors, as the proxy has found. They need a function without any."""
 
 
 class LoadRequest(CollectionRequest, frozen=True, kw_only=True):

@@ -13,6 +13,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from elanus.base.addresses import Address, parse_address
+from elanus.functions.provider_keys import mask_url
 from elanus.model.errors import RequestError
 
 _PREFIX: Final = "MILVUS_"
@@ -45,11 +46,11 @@ class ProviderPolicy:
         try:
             address = parse_address(text)
         except ValueError:
-            raise RequestError(f"endpoint: [{text}] is not a valid http/https link") from None
+            raise RequestError(f"endpoint: [{mask_url(text)}] is not a valid http/https link") from None
         if address.origin not in self.origins:
             raise RequestError(
-                f"endpoint: [{text}] may not be called: the setting models.addresses of the server does not list "
-                f"{address.origin}"
+                f"endpoint: [{mask_url(text)}] may not be called: the setting models.addresses of the server does not "
+                f"list {address.origin}"
             )
         return address
 

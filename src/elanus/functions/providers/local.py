@@ -91,7 +91,7 @@ class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
 
     With `is_too_long`, the refusal is of one text. `differs_from_graph`: the export's own pooling gives other vectors.
     The reply to a task without texts has the `encoding` for a new function, its `pooling_source`, and the length that
-    the model's authors chose, `model_tokens_max`.
+    the model's authors chose, `model_tokens_max`. `unrecorded_pooling` is that of a function that records none.
     """
 
     shape: tuple[int, ...]
@@ -106,6 +106,7 @@ class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
     encoding: Encoding = Encoding()
     pooling_source: str = ""
     model_tokens_max: int = 0
+    unrecorded_pooling: str = ""
 
 
 class ModelChoice(msgspec.Struct, frozen=True):
@@ -347,8 +348,8 @@ class LocalModels:
             if revision and reply.revision not in ("", revision):
                 raise RequestError(
                     f"local model [{key.name}] cannot be used: its revision is {reply.revision}, and the function's is "
-                    f"{revision}. Install that again, or alter the function's parameter plugin_revision if the stored "
-                    "vectors still fit"
+                    f"{revision}. Install that again, or, if the stored vectors still fit, alter the function's "
+                    "parameter plugin_revision together with revision_is_equal=true"
                 )
             arrays.append(_to_array(reply, part))
         return np.concatenate(arrays)

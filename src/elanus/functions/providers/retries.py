@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
 from functools import partial
 from http import HTTPStatus
@@ -22,6 +22,7 @@ from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.base.telemetry.metrics import METRICS
+from elanus.functions.provider_keys import MASK, list_url_keys
 from elanus.functions.providers.http import HttpResult, Post, ProviderHttpClient
 from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError
 
@@ -101,6 +102,7 @@ class ProviderCalls:
         Raises FunctionUnavailableError or OverloadedError if a retry may succeed, and RequestError if the provider
         rejects the request.
         """
+        provider = replace(provider, secrets=(*provider.secrets, *list_url_keys(post.url)))
         line = self._lines.setdefault(provider.origin, _OriginQueue(self._calls_max))
         line.users += 1
         try:
@@ -194,7 +196,7 @@ def failure(provider: Provider, response: HttpResult[Any]) -> str:
         return f"call service failed, {provider} refuses the server's key ({response.status})"
     message = _message(response.text)
     for secret in provider.secrets:
-        message = message.replace(secret, "***")
+        message = message.replace(secret, MASK)
     status = f"{response.status} " if response.status else ""
     return f"call service failed, {provider}: {status}{message[:_MESSAGE_LENGTH_MAX]}"
 

@@ -119,6 +119,7 @@ class ModelWorker:
             encoding=Encoding(modes, tokens_max),
             pooling_source=source,
             model_tokens_max=config.tokens_max,
+            unrecorded_pooling=",".join(config.pooling),
             differs_from_graph=self._differs_from_graph,
         )
 

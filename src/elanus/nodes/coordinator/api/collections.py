@@ -6,7 +6,8 @@ from typing import Final
 
 import msgspec
 
-from elanus.functions.changes import with_changed_function
+from elanus.functions.changes import function_named, with_changed_function
+from elanus.functions.comparability import refuse_vector_changes
 from elanus.functions.schema_changes import changed_schema, index_of, with_fields
 from elanus.meta.catalog import replace
 from elanus.meta.definitions import with_row_security_of
@@ -57,6 +58,7 @@ from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.api.row_policies import RowPolicies, check_policy_fields, with_protection
+from elanus.nodes.coordinator.api.stored_outputs import has_stored_outputs
 from elanus.nodes.coordinator.backup.definitions import retain_names
 from elanus.nodes.coordinator.backup.history import snapshot_before
 from elanus.nodes.coordinator.backup.restores import new_vchannels
@@ -296,7 +298,12 @@ class CollectionDdl(Service):
         async with self.ddl.exclusive():
             record = self.leader.catalog.collection(request).record
             indexed = {index.field_id for index in record.indexes}
-            await self._alter_schema(record, with_changed_function(record.schema, request, indexed))
+            schema = with_changed_function(record.schema, request, indexed)
+            if request.name and request.vector_changes:
+                altered = function_named(record.schema, request.name)
+                if await has_stored_outputs(self.leader, record, altered):
+                    raise refuse_vector_changes(altered.name, request.vector_changes)
+            await self._alter_schema(record, schema)
 
     @uninterrupted
     async def change_schema(self, request: ChangeSchemaRequest) -> None:

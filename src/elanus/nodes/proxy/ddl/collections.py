@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 import msgspec
 
-from elanus.functions.changes import with_changed_function
+from elanus.functions.changes import function_named, with_changed_function
+from elanus.functions.comparability import EQUAL_REVISION, list_vector_changes, without_declaration
 from elanus.functions.contract import Services
+from elanus.functions.parameters import Parameters
+from elanus.functions.provider_keys import keep_stored_keys, list_keys, mask_schema
 from elanus.functions.revisions import may_use_plugin, pin_plugin_revision, pin_revision, uses_custom_model
 from elanus.functions.schema_changes import changed_schema
 from elanus.functions.schema_functions import SchemaFunctions
@@ -85,27 +89,29 @@ class CollectionDdl:
         zone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
         fields = tuple([await self._files.resolved_field(field) for field in request.schema.fields])
         request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
-        checked = await self._pin_models(checked_creation(request, zone, self._services.limits))
+        checked = await self._prepare_functions(checked_creation(request, zone, self._services.limits))
         await self._try_functions(checked.schema, checked.properties)
         await self._coordinator.create_collection(resolve_database(checked))
 
-    async def _pin_models(self, request: CreateCollectionRequest) -> CreateCollectionRequest:
+    async def _prepare_functions(self, request: CreateCollectionRequest) -> CreateCollectionRequest:
+        """Prepare a new collection's functions. A repeated creation gets what the existing ones have recorded."""
         schema = request.schema
-        if not any(uses_custom_model(function) or may_use_plugin(function) for function in schema.functions):
-            return request
-        try:
-            entry = await self._cache.fetch(CollectionRequest(database=request.database, collection=schema.name))
-            existing = entry.schema.functions
-        except CollectionNotFoundError:
-            existing = ()
+        existing: Sequence[FunctionSchema] = ()
+        if any(uses_custom_model(one) or may_use_plugin(one) or list_keys(one.params) for one in schema.functions):
+            with suppress(CollectionNotFoundError):
+                entry = await self._cache.fetch(CollectionRequest(database=request.database, collection=schema.name))
+                existing = entry.schema.functions
         functions = tuple(
-            [await self._pin_model(function, request.properties, existing) for function in schema.functions]
+            [await self._prepare_function(function, request.properties, existing) for function in schema.functions]
         )
         return msgspec.structs.replace(request, schema=msgspec.structs.replace(schema, functions=functions))
 
-    async def _pin_model(
+    async def _prepare_function(
         self, function: FunctionSchema, properties: Mapping[str, str], existing: Sequence[FunctionSchema] = ()
     ) -> FunctionSchema:
+        """Return a client's function as it is stored: with no new key, and with its model's revision."""
+        stored = next((other for other in existing if other.name == function.name), None)
+        function = keep_stored_keys(without_declaration(function), stored)
         if may_use_plugin(function):
             may_record = not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY)
             function = await pin_plugin_revision(function, existing, self._services.models, may_record=may_record)
@@ -134,7 +140,7 @@ class CollectionDdl:
     async def describe_collection(self, request: CollectionRequest) -> CollectionReply:
         check_collection(request)
         entry = await self._cache.fetch(request)
-        schema = with_shown_defaults(entry.schema, entry.timezone)
+        schema = mask_schema(with_shown_defaults(entry.schema, entry.timezone))
         return msgspec.structs.replace(entry.view.description, schema=schema)
 
     async def rename_collection(self, request: RenameCollectionRequest) -> None:
@@ -176,12 +182,18 @@ class CollectionDdl:
         check_collection(request)
         entry = await self._cache.fetch(request)
         properties = entry.view.description.properties
-        if request.function is not None:
-            function = await self._pin_model(request.function, properties, entry.schema.functions)
+        sent = request.function
+        if sent is not None:
+            function = await self._prepare_function(sent, properties, entry.schema.functions)
             request = msgspec.structs.replace(request, function=function)
         changed = with_changed_function(entry.schema, request, entry.indexes.keys())
-        if request.function is not None:
+        if sent is not None:
             await self._try_functions(changed, properties)
+        if sent is not None and request.name is not None:
+            old, new = function_named(entry.schema, request.name), function_named(changed, request.name)
+            is_equal = Parameters(sent.params).truth(EQUAL_REVISION)
+            changes = await list_vector_changes(old, new, self._services.models, is_revision_equal=is_equal)
+            request = msgspec.structs.replace(request, vector_changes=changes)
         await self._coordinator.change_function(resolve_database(request))
 
     async def change_schema(self, request: ChangeSchemaRequest) -> None:
@@ -194,7 +206,7 @@ class CollectionDdl:
             )
             request = msgspec.structs.replace(request, change=change)
         if isinstance(request.change, AddFunctionField):
-            function = await self._pin_model(request.change.function, properties)
+            function = await self._prepare_function(request.change.function, properties)
             pinned = msgspec.structs.replace(request.change, function=function)
             request = msgspec.structs.replace(request, change=pinned)
         checked = checked_change(entry, request)

@@ -105,6 +105,8 @@ def upsert(session: Session, changed: str = "") -> None:
         if kind == "whole":
             retained = {"partition": old["partition"] if config.keys == "stable" else "_default"}
         written.append(retained | new | {"id": key, "partition": partition or retained["partition"]})
+    replaced_keys = {old["id"] for old, _ in pairs} - {row["id"] for row in written}
+    state = replace(state, replaced_keys=state.replaced_keys | replaced_keys)
     session.state = state.delete([old for old, _ in pairs], scope).insert(written)
 
 
@@ -168,7 +170,7 @@ def undelete(session: Session) -> None:
         return
     count_before = len(session.state.rows)
     for partition in past.partitions:
-        present = {row["id"] for row in session.state.rows}
+        present = {row["id"] for row in session.state.rows} | session.state.replaced_keys
         rows = newest_by_key(past.select(condition.matches, principal, partition))
         session.state = session.state.insert(row for row in rows if row["id"] not in present)
     assert call()["written"] == len(session.state.rows) - count_before, condition.text

@@ -146,7 +146,8 @@ class Session:
 
     def rewind(self, past: Past) -> Past:
         """Return a readable time with the fields and partitions that were added since."""
-        return Past(past.name, replace(self.state.with_rows(past.state.rows), indexed=past.state.indexed))
+        state = self.state.with_rows(past.state.rows)
+        return Past(past.name, replace(state, indexed=past.state.indexed, replaced_keys=past.state.replaced_keys))
 
     def choose_name(self) -> str:
         return self.rng.choice((NAME, *self.aliases))

@@ -43,6 +43,8 @@ class State:
     released: frozenset[str] = frozenset()
     indexed: frozenset[str] = frozenset({"vector"})
     added: dict[str, int] = field(default_factory=dict)
+    replaced_keys: frozenset[Any] = frozenset()
+    """The automatic keys that an upsert has replaced by new ones."""
 
     @property
     def field_names(self) -> list[str]:

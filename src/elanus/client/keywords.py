@@ -11,7 +11,7 @@ from typing import Any, Final
 from pymilvus.exceptions import ParamError
 
 from elanus.client.signatures import QueryOptions, SearchOptions, UpsertOptions
-from elanus.model.limiting_words import Limit, advise, find_limit, is_empty
+from elanus.model.limiting_words import Limit, advise, find_limit, find_write_limit, is_empty
 
 _FORWARDED: Final[Mapping[str, tuple[str, ...]]] = {"delete": ("pks",), "describe_index": ("timestamp",)}
 """The limiting keywords that a method honours although its signature lacks them."""
@@ -22,6 +22,7 @@ _ROW_METHODS: Final = (
     *("query_iterator", "search_iterator"),
 )
 """The methods whose keywords are all known. Others pass theirs on as the parameters of a field or an index."""
+_WRITE_METHODS: Final = ("delete", "update", "undelete")
 _ROW_KEYWORDS: Final = frozenset(
     (
         *SearchOptions.__annotations__,
@@ -50,14 +51,16 @@ class KeywordCheck:
         parameters = signature(method).parameters.values()
         self._parameters = [parameter.name for parameter in parameters if parameter.kind is not Parameter.VAR_KEYWORD]
         options = _ROW_KEYWORDS - {"ids"} if name in _ROW_METHODS else ()
-        self.accepted = frozenset((*self._parameters, *_FORWARDED.get(name, ()), *options))
+        self._find_limit = find_write_limit if name in _WRITE_METHODS else find_limit
+        honoured = (option for option in options if not self._find_limit(option))
+        self.accepted = frozenset((*self._parameters, *_FORWARDED.get(name, ()), *honoured))
 
     def __call__(self, keywords: Mapping[str, Any]) -> None:
         """Raise ParamError if the method would drop a limit, and warn of other keywords that it drops."""
         for keyword, value in keywords.items():
             if keyword in self.accepted or is_empty(value):
                 continue
-            if limit := find_limit(keyword):
+            if limit := self._find_limit(keyword):
                 raise ParamError(message=f"{self._name} does not take {keyword}: {self._advise(limit)}")
             if self._name in _ROW_METHODS:
                 warnings.warn(f"{self._name} does not know the keyword {keyword}", RuntimeWarning, stacklevel=3)
@@ -69,6 +72,8 @@ class KeywordCheck:
             return "give each AnnSearchRequest the filter as expr"
         if limit is Limit.FILTER and self._name == "get":
             return "use query with filter"
+        if limit is Limit.RANGE and "search_params" in self._parameters:
+            return "put radius and range_filter into search_params"
         return advise(limit, self._parameters, "it")
 
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from elanus.base.errors import ElanusError
 from elanus.client.text_plan import DEFAULT_LIMIT, Body
+from elanus.model.name_clashes import is_name_clash
 
 _SCORE: Final = "distance"
 _SHARED_MEMBERS: Final = frozenset(
@@ -37,7 +38,7 @@ def post_text_search[T](
     try:
         return post(body | outputs | ({"rerank": ranker} if "rerank" in body else {}))
     except ElanusError as error:
-        if "norm_score" not in error.message and "$score[0]" not in error.message:
+        if is_name_clash(error.message) or ("norm_score" not in error.message and "$score[0]" not in error.message):
             raise
     return post_to_older(body)
 

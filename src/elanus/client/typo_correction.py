@@ -10,6 +10,7 @@ from collections.abc import Callable
 from elanus.base.errors import ElanusError
 from elanus.client.score_fusion import Hit
 from elanus.client.text_plan import Body
+from elanus.model.name_clashes import is_name_clash
 from elanus.model.typos import CORRECT_TYPOS, SEARCHED_TEXT
 
 
@@ -32,7 +33,7 @@ def search_corrected(body: Body, search: Callable[[Body], list[Hit]]) -> list[Hi
     try:
         hits = search(with_correction(body) | {"outputFields": outputs})
     except ElanusError as error:
-        if SEARCHED_TEXT in error.message:
+        if SEARCHED_TEXT in error.message and not is_name_clash(error.message):
             return None
         raise
     return hits if all(hit.get(SEARCHED_TEXT) for hit in hits) else None

@@ -32,6 +32,7 @@ from elanus.functions.rankers import (
     WeightedRanker,
 )
 from elanus.model.errors import BadParameterError, FieldNotFoundError, RequestError
+from elanus.model.limiting_words import SEARCH_ADVICE, check_ignored_parameters
 from elanus.model.reads import Boost, BoostSet
 from elanus.model.requests import FunctionScore
 from elanus.model.schema import CollectionSchema, FunctionSchema
@@ -53,6 +54,8 @@ def ranker_of(score: FunctionScore, schema: CollectionSchema, query_count: int) 
     found: AnyRanker | None = None
     for function in score.functions:
         ranker = _ranker(function, schema, query_count)
+        if ranker is not None:
+            check_ignored_parameters(function.params, "a ranker's parameters", SEARCH_ADVICE)
         if ranker is not None and found is not None:
             raise RequestError("currently only supports one rerank")
         found = ranker or found
@@ -201,6 +204,7 @@ def legacy_ranker(rank_params: Mapping[str, str]) -> AnyRanker:
         raise RequestError(f"parse rerank params failed, err: {error}") from None
     if not isinstance(params, dict):
         raise RequestError("parse rerank params failed, err: not a JSON object")
+    check_ignored_parameters(params, "a ranker's parameters", SEARCH_ADVICE)
     if strategy == "rrf":
         k = params.get("k", RRF_K_DEFAULT)
         if not _is_number(k):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sized
+from collections.abc import Iterable, Mapping, Sized
 from enum import Enum
 from functools import lru_cache
 from typing import Final
+
+from elanus.model.errors import BadParameterError
 
 CACHED_WORDS_MAX: Final = 1024
 NAME_CHARACTERS_MAX: Final = 64
@@ -23,6 +25,21 @@ class Limit(Enum):
     EXPIRY = "expiry"
     PARTITION = "partition"
     TIME = "time"
+    RANGE = "range"
+    COUNT = "limit on its rows"
+
+
+QUERY_ADVICE: Final[Mapping[Limit, str]] = {
+    Limit.FILTER: "pass it as the call's own filter (or expr)",
+    Limit.KEYS: "list the keys in the call's own filter (or expr)",
+    Limit.PARTITION: "pass it as the call's own partition_names (partitionNames over REST)",
+}
+SEARCH_ADVICE: Final[Mapping[Limit, str]] = {
+    **QUERY_ADVICE,
+    Limit.FILTER: "pass it as the search's own filter, which is expr in an AnnSearchRequest",
+    Limit.RANGE: "put radius and range_filter into the search's parameters",
+}
+"""Where each limit belongs, for `check_ignored_parameters`."""
 
 
 def _index(words_by_limit: dict[Limit, str]) -> dict[str, Limit]:
@@ -48,6 +65,7 @@ _OTHER_WORDS: Final = _index(
         Limit.PARTITION: "partitionid partitionids partitiontag partitiontags",
         Limit.TIME: "at time before after since until olderthan newerthan starttime endtime pointintime "
         "traveltimestamp",
+        Limit.RANGE: "radius rangefilter",
     }
 )
 _COMPOUNDS: Final = {
@@ -58,6 +76,9 @@ _COMPOUNDS: Final = {
 }
 _TEMPLATE_VALUES: Final = re.compile(r".*(param|params|parameters|values)")
 """A filter fails by itself if the values of its placeholders are missing."""
+_TUNING_WORDS: Final = frozenset(("filterthreshold", "iterativefilter"))
+"""They choose how Milvus applies a filter, and not which rows match."""
+_COUNT_WORDS: Final = frozenset(("limit", "offset", "topk", "maxrows", "maxcount"))
 
 
 def fold_name(name: str) -> str:
@@ -68,9 +89,22 @@ def fold_name(name: str) -> str:
 def find_limit(name: str) -> Limit | None:
     """Return what a member or keyword of this name would limit, if anything."""
     word = fold_name(name)
-    if len(word) > NAME_CHARACTERS_MAX or _TEMPLATE_VALUES.fullmatch(word):
+    if len(word) > NAME_CHARACTERS_MAX or word in _TUNING_WORDS or _TEMPLATE_VALUES.fullmatch(word):
         return None
     return _find_limit_of_word(word)
+
+
+def find_write_limit(name: str) -> Limit | None:
+    """Like `find_limit`, for a call that deletes or changes rows. A read that returns too many does no harm."""
+    return Limit.COUNT if fold_name(name) in _COUNT_WORDS else find_limit(name)
+
+
+def check_ignored_parameters(ignored: Mapping[str, object], place: str, advice: Mapping[Limit, str]) -> None:
+    """Raise BadParameterError if one of the parameters that `place` ignores would limit a read."""
+    for name, value in ignored.items():
+        if not is_empty(value) and (limit := find_limit(name)):
+            remedy = advice.get(limit) or f"this call takes no {limit.value}, so remove it"
+            raise BadParameterError(f"{name} would have no effect in {place}, so nothing was done: {remedy}")
 
 
 @lru_cache(CACHED_WORDS_MAX)

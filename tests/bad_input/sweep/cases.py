@@ -493,7 +493,7 @@ add_analyzer(
     lambda n: {"tokenizer": "standard", "filter": [{"type": "decompounder", "word_list": numbered("%d", n)}]},
 )
 add_open(
-    "unknown_members",
+    "unknchecked_members",
     "ShowCollections",
     lambda n: {15: Repeated(0, n)},
     "collections/list",

@@ -1,4 +1,4 @@
-"""No route below `/elanus/` and no method of the client drops a word that limits a request."""
+"""No route below `/elanus/`, no read or delete, and no method of the client drops a word that limits a request."""
 
 from __future__ import annotations
 
@@ -10,15 +10,16 @@ from typing import Any
 
 import msgspec
 import pytest
-from pymilvus import AnnSearchRequest, RRFRanker
+from pymilvus import AnnSearchRequest, MilvusException, RRFRanker
 from pymilvus.exceptions import ParamError
+from pymilvus.grpc_gen import milvus_pb2
 
 import elanus
 from elanus.client.factory import PlainClient
 from elanus.model.errors import BadParameterError
 from elanus.model.limiting_words import find_limit, fold_name
+from elanus.wire.rest.checked_members import CheckedMembers
 from elanus.wire.rest.elanus_paths import ELANUS_PATHS
-from elanus.wire.rest.own_members import OwnMembers
 from elanus.wire.rest.parse_body import body_of
 from elanus.wire.serving import backup_http
 from tests.wire.rest.rest_client import RestClient
@@ -70,7 +71,7 @@ def test_every_route_honours_or_refuses_every_word(route: str, rest: RestClient)
         if name is None:
             assert f"{word} would have no effect" in post(rest, route, **body, **{word: value})["message"]
         else:
-            parsed = body_of(kind, json.dumps(body | {word: value}).encode(), OwnMembers())
+            parsed = body_of(kind, json.dumps(body | {word: value}).encode(), CheckedMembers())
             assert getattr(parsed, fields[name].name) == value
     reply = json.loads(rest.send("POST", f"/elanus/{route}?dry_run=true", b"{}")[1])
     assert "put it in the body" in reply["message"]
@@ -153,9 +154,58 @@ def test_other_unknown_names_and_empty_limits_are_accepted(client: Any, rest: Re
     reply = post(rest, "history", collectionName="notes", comment="x", dryRun=False, filter="", partitionNames=[])
     assert reply["code"] == 0 and "comment" in reply["warnings"][0]
     assert "warnings" not in post(rest, "history", collection_name="notes")
-    assert rest.ask("entities/query", collectionName="notes", where="id == 1")["code"] == 0  # As in Milvus.
+    assert rest.ask("entities/query", collectionName="notes", where="", comment="x")["code"] == 0
     with pytest.warns(RuntimeWarning, match="colour"):
         assert len(client.get("notes", [1], colour="red", filter="", as_of=None)) == 1
     harmless = """timeout timezone time_fields retry_times guarantee_timestamp filter_params exprParams num_partitions
         partition_key_field is_partition_key partition_key_isolation partial_update export requestId description"""
     assert [name for name in harmless.split() if find_limit(name)] == []
+
+
+@pytest.mark.usefixtures("client")
+def test_routes_of_milvus_that_read_or_delete_drop_no_limit(rest: RestClient) -> None:
+    def send(path: str, **body: Any) -> dict[str, Any]:
+        path = path if path.startswith("/") else f"/v2/vectordb/{path}"
+        return json.loads(rest.send("POST", path, json.dumps({"collectionName": "notes", **body}).encode())[1])
+
+    search, everything = {"data": [[1, 1]]}, {"filter": "id >= 0"}
+    for advice, path, body in [
+        ("use partitionNames", "entities/search", search | {"partition_names": ["north"]}),
+        ("into searchParams", "entities/search", search | {"radius": 1}),
+        ("own filter", "entities/search", search | {"searchParams": {"expr": "id == 1"}}),
+        ("use filter", "entities/search", search | {"search_params": {"filter": "id == 1"}}),
+        (
+            "own filter",
+            "entities/hybrid_search",
+            {"search": [search], "rerank": {"strategy": "rrf", "params": everything}},
+        ),
+        ("takes no filter", "entities/get", {"id": [1]} | everything),
+        ("takes no limit", "entities/delete", everything | {"limit": 1}),
+        ("in the body", "entities/delete?dryRun=true", everything),
+        ("takes no partition", "/v1/vector/delete", everything | {"partitionName": "north"}),
+        ("takes no partition", "collections/truncate", {"partitionName": "north"}),
+        ("takes no dry run", "collections/drop", {"dryRun": True}),
+        ("takes no filter", "collections/get_stats", everything),
+    ]:
+        assert advice in send(path, **body)["message"], (path, body)
+    assert send("/v1/vector/delete", id=[0], filter="id > 0")["code"] == 200
+    assert [row["id"] for row in send("entities/query", expr="id < 2", comment="x")["data"]] == [0, 1]
+    assert send("partitions/list", partitionNames=["north"])["code"] == 0  # The Node.js client's type requires it.
+
+
+def test_parameters_of_a_read_hold_no_limit(client: Any) -> None:
+    for params in ({"expr": "id == 1"}, {"params": {"partition_names": ["north"]}}, {"params": {"rangeFilter": 1}}):
+        for _ in range(2):  # The second call is a prepared statement.
+            with pytest.raises(MilvusException, match="no effect in the search parameters"):
+                client.search("notes", [[1, 1]], search_params=params)
+    harmless = {"params": {"filter": "", "expr": None, "filter_threshold": 0.5, "radius": -1, "range_filter": 2}}
+    assert len(client.search("notes", [[1, 1]], search_params=harmless)[0]) == 4
+    with pytest.raises(ParamError, match="delete does not take limit"):
+        client.delete("notes", filter="id >= 0", limit=1)
+
+    stub = client._get_connection()._stub
+    query = milvus_pb2.QueryRequest(collection_name="notes", expr="id >= 0", travel_timestamp=1)
+    assert "travel_timestamp" in stub.Query(query).status.reason
+    query.travel_timestamp = 0
+    query.query_params.add(key="partition_names", value="north")
+    assert "no effect in the query parameters" in stub.Query(query).status.reason

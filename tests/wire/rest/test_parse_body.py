@@ -44,7 +44,7 @@ def test_member_names_are_case_insensitive() -> None:
     assert found.search_aggregation.metrics["Mean"].field_name == "x"
 
 
-def test_unknown_members_are_ignored_unless_they_affect_the_result() -> None:
+def test_unknchecked_members_are_ignored_unless_they_affect_the_result() -> None:
     assert read(b.CollectionBody, collectionName="books", note="mine").collection_name == "books"
     with pytest.raises(UnsupportedError, match="functionChains"):
         read(b.SearchBody, collectionName="books", data=[[1.0]], functionChains=[])

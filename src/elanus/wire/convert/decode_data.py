@@ -298,6 +298,11 @@ def query(data: bytes, database: str) -> QueryRequest:
 
 
 def _consistency(message: Any) -> Consistency:
+    if message.travel_timestamp:
+        raise BadParameterError(
+            "travel_timestamp would have no effect, so nothing was read: remove it, or read an earlier state with "
+            "as_of, as `elanus export --as-of` does"
+        )
     return Consistency(
         level=consistency_level(message.consistency_level),
         guarantee_timestamp=message.guarantee_timestamp,

@@ -13,7 +13,7 @@ from typing import Final
 _COLLECTION: Final = "db_name collection_name"
 _PARTITION: Final = "db_name collection_name partition_name"
 _PROPERTIES: Final = "properties delete_keys"
-_FRESHNESS: Final = "guarantee_timestamp consistency_level use_default_consistency"
+_FRESHNESS: Final = "guarantee_timestamp travel_timestamp consistency_level use_default_consistency"
 _LOADING: Final = "replica_number resource_groups refresh load_fields skip_load_dynamic_field"
 _PRINCIPAL: Final = "rls_principal skip_rls"
 _WRITING: Final = f"base partition_name fields_data num_rows schema_timestamp {_PRINCIPAL}"
@@ -201,7 +201,6 @@ _READ: Final[Mapping[str, str]] = {
 HARMLESS: Final[Mapping[str, str]] = {
     "base": "the client's metadata about the message",
     "hash_keys": "the server computes them",
-    "travel_timestamp": "Milvus ignores it since 2.3",
     "not_return_all_meta": "ignoring it withholds nothing from the client",
     "SearchRequest.dsl_type": "there is one filter language",
     "DescribeIndexRequest.timestamp": "a lower bound for the rows to count; the reply covers all rows",

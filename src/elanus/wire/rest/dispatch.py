@@ -30,11 +30,11 @@ from elanus.wire.request_size import claim_decoding, estimate_json_bytes
 from elanus.wire.rest import bodies, version1
 from elanus.wire.rest.administration import RestHandler
 from elanus.wire.rest.caller import RestCaller, RestResponse
+from elanus.wire.rest.checked_members import choose_check
 from elanus.wire.rest.docs_page import PAGE, POLICY
 from elanus.wire.rest.elanus_paths import ELANUS_PATHS, ELANUS_PREFIX
 from elanus.wire.rest.openapi import document
 from elanus.wire.rest.origin_check import OriginCheck
-from elanus.wire.rest.own_members import OwnMembers, check_query
 from elanus.wire.rest.parse_body import body_of
 from elanus.wire.rest.paths import PATHS, UNSERVED
 from elanus.wire.rest.row_edits import EditBody
@@ -181,13 +181,14 @@ class RestDispatcher:
         async def response() -> Any:
             kind, answering = found
             await self._calls.identify(sender, path)
-            own = OwnMembers() if path.startswith(ELANUS_PREFIX) else None
-            if own is not None:
-                check_query(parse_qsl(query, keep_blank_values=True))
+            is_own = path.startswith(ELANUS_PREFIX)
+            check = choose_check(path, is_own=is_own)
+            if check is not None and query:
+                check.check_query(parse_qsl(query, keep_blank_values=True))
             is_write = issubclass(kind, _WRITE_BODIES)
             with nullcontext() if is_write else await caller.claim(data, estimate_json_bytes):
-                body = await caller.converted(len(data), body_of, kind, data, own)
-                warnings = self._warn_of_members(path, own.ignored) if own is not None else []
+                body = await caller.converted(len(data), body_of, kind, data, check)
+                warnings = self._warn_of_members(path, check.ignored) if check is not None and is_own else []
                 result = await answering(as_principal(caller, body), body)
             if warnings and not isinstance(result, HttpResponse):
                 return RestResponse(data=result, warnings=warnings)

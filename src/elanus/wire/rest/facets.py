@@ -15,7 +15,7 @@ from elanus.model.types import DataType
 from elanus.wire.dispatch import count_reply_bytes
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller, RestResponse
-from elanus.wire.rest.rows import rows_of, shortest, values_of
+from elanus.wire.rest.rows import add_computed, rows_of, shortest, values_of
 
 
 def levels_of(body: b.AggregationBody | None) -> Iterator[BucketLevel]:
@@ -34,16 +34,16 @@ def levels_of(body: b.AggregationBody | None) -> Iterator[BucketLevel]:
         body = body.sub_aggregation
 
 
-async def buckets_response(caller: RestCaller, reply: SearchReply) -> RestResponse:
-    """Return the response with each query's buckets."""
-    data = await caller.converted(count_reply_bytes(reply), _buckets, caller, reply)
+async def buckets_response(caller: RestCaller, reply: SearchReply, prefix: str) -> RestResponse:
+    """Return the response with each query's buckets. `prefix` is the request's `computedPrefix`."""
+    data = await caller.converted(count_reply_bytes(reply), _buckets, caller, reply, prefix)
     return RestResponse(data=data, cost=0, agg_topks=reply.buckets[0].per_parent.tolist())
 
 
-def _buckets(caller: RestCaller, reply: SearchReply) -> msgspec.Raw:
+def _buckets(caller: RestCaller, reply: SearchReply, prefix: str) -> msgspec.Raw:
     below: list[list[Any]] | None = None
     for level in reversed(reply.buckets):
-        below = _split_groups(_level(caller, reply, level, below), level.per_parent)
+        below = _split_groups(_level(caller, reply, level, below, prefix), level.per_parent)
     return msgspec.Raw(msgspec.json.encode([{"buckets": buckets} for buckets in below or ()]))
 
 
@@ -54,14 +54,14 @@ def _split_groups(items: Sequence[Any], counts: np.ndarray) -> list[list[Any]]:
 
 
 def _level(
-    caller: RestCaller, reply: SearchReply, level: BucketsReply, below: list[list[Any]] | None
+    caller: RestCaller, reply: SearchReply, level: BucketsReply, below: list[list[Any]] | None, prefix: str
 ) -> list[dict[str, Any]]:
     count = len(level.counts)
     keys = [_values(caller, one) for one in level.keys]
     metrics = [(one.field.name, _values(caller, one)) for one in level.metrics]
     counts = _values(caller, OutgoingField(FieldSchema(0, "", DataType.INT64), Column(level.counts)))
     names = [(one.field.name, one.field.field_id) for one in level.keys]
-    hits = _split_groups(_hits(caller, reply, level), level.per_bucket)
+    hits = _split_groups(_hits(caller, reply, level, prefix), level.per_bucket)
     return [
         {
             "key": [
@@ -81,14 +81,14 @@ def _level(
     ]
 
 
-def _hits(caller: RestCaller, reply: SearchReply, level: BucketsReply) -> list[dict[str, Any]]:
+def _hits(caller: RestCaller, reply: SearchReply, level: BucketsReply, prefix: str) -> list[dict[str, Any]]:
     names = [one.field.name for one in level.fields]
     rows = rows_of(level.fields, names, takes_int64=caller.takes_int64, row_count=len(level.scores))
     kind = DataType.INT64 if isinstance(level.hit_keys.values, np.ndarray) else DataType.VARCHAR
     keys = _values(caller, OutgoingField(FieldSchema(0, reply.primary_field, kind), level.hit_keys))
-    for row, key, score in zip(rows, keys, shortest(level.scores), strict=True):
+    for row, key in zip(rows, keys, strict=True):
         row[reply.primary_field] = key
-        row["distance"] = score
+    add_computed(rows, f"{prefix}distance", shortest(level.scores))
     return rows
 
 

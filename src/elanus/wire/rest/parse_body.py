@@ -4,7 +4,7 @@ A null body or member counts as absent, names match in any case, unknown members
 JSON value is ignored, and half of a surrogate pair becomes U+FFFD. Invalid UTF-8 is still rejected, because replacing
 it would silently damage text in another encoding. Most bodies need none of this and are decoded in one pass.
 
-Elanus's own routes match names by the rules of `own_members`.
+Routes that read or delete, and all below `/elanus/`, refuse a limit that would be ignored (`checked_members`).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from msgspec import inspect
 
 from elanus.model.errors import UnsupportedError
 from elanus.wire.rest.caller import BadFormatError, MissingError
-from elanus.wire.rest.own_members import OwnMembers
+from elanus.wire.rest.checked_members import CheckedMembers
 
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 _MISSING_WORDS: Final = ("missing required field", "of length >= 1")
@@ -33,8 +33,8 @@ _UNSERVED: Final = frozenset(
 """Members from later Milvus versions that change a call's meaning. A body type without them rejects them."""
 
 
-def body_of(kind: type, data: bytes, own: OwnMembers | None = None) -> Any:
-    """Parse a body of type `kind`, for one of Elanus's own routes if `own` is given.
+def body_of(kind: type, data: bytes, check: CheckedMembers | None = None) -> Any:
+    """Parse a body of type `kind`, with this `check` of its members.
 
     Raises RestError if it is invalid, UnsupportedError for unsupported members, and BadParameterError for a limit.
     """
@@ -45,7 +45,7 @@ def body_of(kind: type, data: bytes, own: OwnMembers | None = None) -> Any:
             return _decoder(kind).decode(data)
         except msgspec.DecodeError:
             value = _first_value(data)
-            return msgspec.convert(_normalize(_shape(kind), {} if value is None else value, own), kind)
+            return msgspec.convert(_normalize(_shape(kind), {} if value is None else value, check), kind)
     except msgspec.ValidationError as error:
         if any(words in str(error) for words in _MISSING_WORDS):
             raise MissingError(error) from error
@@ -75,17 +75,17 @@ def _shape(kind: type) -> inspect.Type:
     return inspect.type_info(kind)
 
 
-def _normalize(info: inspect.Type, value: Any, own: OwnMembers | None) -> Any:
+def _normalize(info: inspect.Type, value: Any, check: CheckedMembers | None) -> Any:
     """Normalize member names to those of the type, recursively, and drop null and unknown members."""
     if isinstance(info, inspect.UnionType):
         for one in info.types:
-            value = _normalize(one, value, own)
+            value = _normalize(one, value, check)
     elif isinstance(info, inspect.StructType) and isinstance(value, dict):
-        return _members(info, value, own)
+        return _members(info, value, check)
     elif isinstance(info, inspect.ListType) and isinstance(value, list) and _is_typed(info.item_type):
-        return [_normalize(info.item_type, one, own) for one in value if one is not None]
+        return [_normalize(info.item_type, one, check) for one in value if one is not None]
     elif isinstance(info, inspect.DictType) and isinstance(value, dict) and _is_typed(info.value_type):
-        return {name: _normalize(info.value_type, one, own) for name, one in value.items() if one is not None}
+        return {name: _normalize(info.value_type, one, check) for name, one in value.items() if one is not None}
     return value
 
 
@@ -94,16 +94,16 @@ def _is_typed(info: inspect.Type) -> bool:
     return not isinstance(info, inspect.AnyType | inspect.DictType)
 
 
-def _members(info: inspect.StructType, value: dict[str, Any], own: OwnMembers | None) -> dict[str, Any]:
+def _members(info: inspect.StructType, value: dict[str, Any], check: CheckedMembers | None) -> dict[str, Any]:
     known = {field.encode_name.lower(): field for field in info.fields}
     for name in value:
         if name.lower() in _UNSERVED and name.lower() not in known:
             raise UnsupportedError(name)
-    if own is not None:
-        value = own.rename(value, [field.encode_name for field in info.fields])
+    if check is not None:
+        value = check.rename(value, [field.encode_name for field in info.fields])
     members = {}
     for name, member in value.items():
         field = known.get(name.lower())
         if field is not None and member is not None:
-            members[field.encode_name] = _normalize(field.type, member, own)
+            members[field.encode_name] = _normalize(field.type, member, check)
     return members

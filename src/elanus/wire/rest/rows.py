@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 
 from elanus.model.columns import Column
 from elanus.model.elements import element_vectors, fill_null_elements, non_null_mask, non_null_vector_mask
+from elanus.model.name_clashes import refuse_name_clash
 from elanus.model.requests import IncomingField, OutgoingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
@@ -106,6 +107,14 @@ def rows_of(
             is_null = any(part is None for part in own)
             row[name] = None if is_null else [dict(zip(parts, one, strict=True)) for one in zip(*own, strict=True)]
     return rows
+
+
+def add_computed(rows: Sequence[dict[str, Any]], name: str, values: Sequence[Any]) -> None:
+    """Give each hit its computed value. Raises BadParameterError if one has a stored value of that name."""
+    for row, value in zip(rows, values, strict=True):
+        if name in row:
+            raise refuse_name_clash(name, 'give the computed one a prefix, with "computedPrefix": "$" in the REST body')
+        row[name] = value
 
 
 def _element_lists(one: OutgoingField, *, takes_int64: bool) -> Sequence[list[Any] | None]:

@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from elanus.model.errors import BadParameterError, CollectionNotFoundError
+from elanus.model.filter_joining import TemplatedFilter, join_filters
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest import ddl as d
@@ -43,7 +44,7 @@ class SearchBody(b.RowsBody, frozen=True, kw_only=True):
 
 
 class DeleteBody(b.RowsBody, frozen=True, kw_only=True):
-    """A delete by primary keys or by filter."""
+    """A delete by primary keys, by filter, or of the rows that match both."""
 
     id: int | str | list[int | str] | None = None
     filter: str = ""
@@ -106,13 +107,17 @@ async def delete(caller: RestCaller, body: DeleteBody) -> Any:
     """Delete by filter, or by primary keys through a filter template."""
     if body.id is None and not body.filter:
         raise BadParameterError("a delete needs an id or a filter")
-    filter, templates = body.filter, {}
+    selection = TemplatedFilter(body.filter, {})
     if body.id is not None:
         schema = await e.schema_of(caller, body)
         keys = e.convert_keys(schema, body.id if isinstance(body.id, list) else [body.id])
-        filter, templates = f"{schema.primary.name} in {{keys}}", {"keys": keys}
+        by_keys = TemplatedFilter(f"{schema.primary.name} in {{keys}}", {"keys": keys})
+        selection = await caller.converted(caller.body_bytes, join_filters, selection, by_keys)
     whole = b.DeleteBody(
-        db_name=body.db_name, collection_name=body.collection_name, filter=filter, expr_params=templates
+        db_name=body.db_name,
+        collection_name=body.collection_name,
+        filter=selection.text,
+        expr_params=selection.templates,
     )
     await e.delete(caller, whole)
     return {}

@@ -30,8 +30,8 @@ from elanus.nodes.protocols.codec import encode_error
 from elanus.quotas.rates import Quota
 from elanus.wire.auth.authenticate import caller_of
 from elanus.wire.dispatch import RpcDispatcher
+from elanus.wire.rest.checked_members import CheckedMembers
 from elanus.wire.rest.origin_check import OriginCheck
-from elanus.wire.rest.own_members import OwnMembers
 from elanus.wire.rpc_spec import Call, RequiredPrivilege, needs
 
 PREFIX: Final = "/elanus/"
@@ -111,7 +111,7 @@ def _row(name: str, path: _Path, method: Callable[..., Awaitable[Any]]) -> Call:
                 unknown = {
                     key: msgspec.msgpack.decode(raw) for key, raw in members.items() if key not in accepted_names
                 }
-                OwnMembers().rename(unknown, ())
+                CheckedMembers().rename(unknown, ())
             return argument
         except (msgspec.MsgspecError, RecursionError) as error:
             raise BadParameterError(f"{name}: {error}") from error

@@ -21,6 +21,7 @@ from elanus.functions.score_parameters import check_search_count, fit_to_window,
 from elanus.model.chains import Chain
 from elanus.model.columns import Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
+from elanus.model.limiting_words import SEARCH_ADVICE, check_ignored_parameters
 from elanus.model.read_limits import check_option_bytes, check_sub_search_count, claim_memory
 from elanus.model.read_shape import encode_shape
 from elanus.model.reads import Grouping, Hits, ShardRead
@@ -28,6 +29,7 @@ from elanus.model.requests import HybridSearchRequest, OutgoingField, SearchRepl
 from elanus.model.types import Metric
 from elanus.nodes.proxy.collection_info import AdmittedEntry, CollectionEntry
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
+from elanus.nodes.proxy.reads.dynamic_keys import check_computed_names
 from elanus.nodes.proxy.reads.fetch_by_key import fetch_by_key
 from elanus.nodes.proxy.reads.function_chains import chained_hits, check_rerank_models
 from elanus.nodes.proxy.reads.grouping import grouping_of, outgoing_groups
@@ -42,6 +44,7 @@ from elanus.nodes.proxy.reads.search_plan import (
     SearchPlan,
     check_round_decimal,
     iterates,
+    parse_literal,
     result_window,
     search_plan_offloaded,
 )
@@ -64,6 +67,8 @@ _GROUPING_KEYS: Final = (
 """Parameters that every sub-search takes from the hybrid search, never from its own request."""
 _DEFAULT_KEYS: Final = ("timezone", "ignore_growing")
 """Parameters of the hybrid search that apply to every sub-search that does not set them itself."""
+_RANK_KEYS: Final = frozenset(("strategy", "params", "limit", "offset", "round_decimal", *_GROUPING_KEYS))
+"""The usual `rank_params`, which need no check for a misplaced limit."""
 _NO_LIMITS: Final = ("", "None", "null")
 """How clients spell the limit of a sub-search that has none."""
 
@@ -146,6 +151,7 @@ class HybridReader:
             compute, merging_us([hits]), outgoing, outputs, hits.fields, len(hits.keys), time_form
         )
         if score_numbers:
+            await check_computed_names(compute, fields, score_numbers)
             cost_us = merging_us(fused.parts) + len(score_numbers) * merging_us([hits])
             fields += await run_or_offload(compute, cost_us, _score_fields, score_numbers, singles, fused)
         return SearchReply(
@@ -320,6 +326,10 @@ def narrow_search(whole: HybridSearchRequest, one: SearchRequest, default_limit:
     if iterates(params) or params.get("search_iter_v2", "").lower() == "true":
         raise RequestError("search iterator is not supported in hybrid search")
     _refuse_order(params)
+    if one.partitions and not (whole.partitions and set(whole.partitions) <= set(one.partitions)):
+        raise BadParameterError(
+            "partition_names would have no effect in one search of a hybrid search: pass them to the hybrid search"
+        )
     if params.get("topk", "") in _NO_LIMITS:
         params["topk"] = str(default_limit)
     unset = [key for key in _DEFAULT_KEYS if params.get(key, "").lower() in ("", "false")]
@@ -343,6 +353,9 @@ def _refuse_order(params: Mapping[str, str]) -> None:
 def _ranking(entry: CollectionEntry, request: HybridSearchRequest, query_count: int) -> _Ranking:
     params = request.rank_params
     _refuse_order(params)
+    if not _RANK_KEYS.issuperset(params):
+        ignored = {name: parse_literal(text) for name, text in params.items() if name not in _RANK_KEYS}
+        check_ignored_parameters(ignored, "rank_params", SEARCH_ADVICE)
     chain: Chain | None = None
     ranker: AnyRanker | None
     if request.chains:

@@ -21,7 +21,8 @@ class CompleteReader:
 
     def __init__(self, clock: Clock, routes: ShardRouter, reader: Reader) -> None:
         self._clock = clock
-        self._routes = routes
+        self.routes = routes
+        self.compute = reader.compute
         self._reader = reader
 
     async def query(
@@ -45,7 +46,7 @@ class CompleteReader:
         )
         if entry.pin is not None:
             read = replace(read, retained_from=entry.pin.retained_from)
-        retries = self._routes.retries()
+        retries = self.routes.retries()
         while True:
             entry.require_partitions(read.partition_ids, action)
             try:
@@ -55,6 +56,6 @@ class CompleteReader:
             except MOVED:
                 if not await retries.pause():
                     raise
-            entry = await self._routes.refresh(request, entry)
+            entry = await self.routes.refresh(request, entry)
             if dropped_ids := set(read.partition_ids or ()).difference(entry.partitions.values()):
                 raise PartitionNotFoundError(min(dropped_ids))

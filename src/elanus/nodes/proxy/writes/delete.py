@@ -38,6 +38,7 @@ from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, is_always
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.complete_reads import CompleteReader
+from elanus.nodes.proxy.writes.misspelt_keys import check_dynamic_keys
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.rows.routing import rows_by_shard, shards_of
 from elanus.search.merging.reduce import key_ranks
@@ -78,6 +79,7 @@ class Deleter:
                 "bitmap or the keys"
             )
         scope = delete_scope(entry, request.partition)
+        await check_dynamic_keys(self._reader, request, entry, bound, scope)
         keys = listed_keys(entry, bound, exact=True)
         is_restricted = entry.guard is not None and entry.guard.restricts
         if keys is not None and not is_restricted:

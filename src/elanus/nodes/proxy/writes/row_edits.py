@@ -13,6 +13,7 @@ Rules:
    lease on its timestamp there.
 7. An upsert can move a listed row to a new key or partition before the update reaches it. So an update that has missed
    rows makes another pass, over those that match now and did not at the previous listing, up to `PASSES_MAX` in all.
+8. An undelete skips a row whose automatic key an upsert has replaced, or is refused (`replaced_keys`).
 """
 
 from __future__ import annotations
@@ -59,6 +60,7 @@ from elanus.nodes.proxy.row_guard import RowGuard
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.complete_reads import CompleteReader
 from elanus.nodes.proxy.writes.delete import delete_scope
+from elanus.nodes.proxy.writes.misspelt_keys import check_dynamic_keys
 from elanus.nodes.proxy.writes.partial import (
     KEYS_TEMPLATE,
     PartialUpserter,
@@ -68,6 +70,7 @@ from elanus.nodes.proxy.writes.partial import (
     name_columns,
     positions_of,
 )
+from elanus.nodes.proxy.writes.replaced_keys import check_no_new_keys, find_replaced_keys
 from elanus.nodes.proxy.writes.undelete_source import shared_fields, target_partition_id
 from elanus.quotas.errors import RateLimitError
 from elanus.quotas.rates import Quota
@@ -173,6 +176,8 @@ class _Edit:
     written_count: int = 0
     written_at: int = 0
     is_by_keys: bool = False
+    has_compared_keys: bool = False
+    """Whether the collection is known to have no automatic key that its source lacks."""
     has_running_page: bool = False
     """Whether the request has ended before its last page."""
 
@@ -214,6 +219,7 @@ class RowEditor:
         self._cache = cache
         self._admission = admission
         self._reader = CompleteReader(runtime.clock, routes, reader)
+        self._history_reader = reader
         self._pinned = PinnedReader(runtime, cache.coordinator, routes, reader)
         self._upserter = PartialUpserter(runtime.clock, routes, reader)
 
@@ -325,6 +331,8 @@ class RowEditor:
         scope = delete_scope(entry, request.partition)
         partition_ids: tuple[int, ...] | None = (scope,) if scope else None
         entry.require_partitions(partition_ids, edit.action)
+        if not request.is_undelete:
+            await check_dynamic_keys(self._reader, request, entry, bound, scope)
         if entry.partition_key is not None:
             partition_ids = pinned_partitions(entry, bound, None)
         if partition_ids is None:
@@ -433,7 +441,24 @@ class RowEditor:
         patch: Patch = _Undelete(entry, partition_id, sent, np.arange(rows.row_count), {}, None)
         present = await self._query(edit, _without_policies(entry), patch.stored_rows_read())
         patch, _ = patch.select(positions_of(rows.keys, present), present)
+        if entry.primary.auto_id and len(patch.rows):
+            patch = await self._omit_replaced_rows(edit, source, patch)
         await self._upsert(edit, patch)
+
+    async def _omit_replaced_rows(self, edit: _Edit, source: AdmittedEntry, patch: Patch) -> Patch:
+        """Apply rule 8 to the rows whose keys are absent."""
+        target = _without_policies(patch.entry)
+        if source.collection_id == target.collection_id and source.pin is not None:
+            is_replaced = await find_replaced_keys(self._history_reader, target, patch.victims, source.pin)
+            return patch.part(np.flatnonzero(~is_replaced))
+        if not edit.has_compared_keys and not (source.has_stable_keys and target.has_stable_keys):
+
+            def query(entry: AdmittedEntry, read: ShardRead) -> Awaitable[QueryResult]:
+                return self._query(edit, entry, replace(read, at_timestamp=entry.pin.timestamp if entry.pin else 0))
+
+            await check_no_new_keys(query, _without_policies(source), target)
+            edit.has_compared_keys = True
+        return patch
 
     async def _upsert(self, edit: _Edit, patch: Patch) -> None:
         """Write the patch, at the quota cost of an upsert that sends its columns."""

@@ -133,13 +133,13 @@ function matchedInputs(collection, searches, row) {
 export function hitList(collection, hits, request, onOpen, others) {
   const { name } = collection.key;
   const searched = new Map(request.search?.map(({ annsField }, index) => [scoreName(index), annsField]));
-  const rows = hits.map(({ distance, highlight, ...row }) =>
+  const rows = hits.map(({ $distance, $highlight, ...row }) =>
     Object.fromEntries(Object.entries(row).filter(([output]) => !searched.has(output))),
   );
   const fields = summaryFields(collection, rows);
   const items = hits.map((hit, index) => {
     /** @type {{fragments?: string[]}[]} */
-    const highlights = Object.values(hit.highlight ?? {});
+    const highlights = Object.values(hit.$highlight ?? {});
     const otherRank = others?.findIndex((other) => other[name] === hit[name]) ?? index;
     const shift =
       otherRank < 0
@@ -151,7 +151,7 @@ export function hitList(collection, hits, request, onOpen, others) {
       onOpen,
       highlights.flatMap((one) => one?.fragments ?? []),
     );
-    const score = h("span", { class: "score", title: `Score ${hit.distance}` }, Number(hit.distance).toPrecision(4));
+    const score = h("span", { class: "score", title: `Score ${hit.$distance}` }, Number(hit.$distance).toPrecision(4));
     const ownScores = [...searched].map(([output, field]) =>
       h("span", "", field, " ", h("b", "", hit[output] === null ? "no hit" : Number(hit[output]).toPrecision(4))),
     );

@@ -197,7 +197,8 @@ async function buildRequest(source, search, setting) {
  */
 export async function runSearch(source, search, setting, signal) {
   const request = await buildRequest(source, search, setting);
-  const explained = await call(`elanus/explain/${request.route}`, request.body, { signal });
+  // With the prefix, fields named distance and highlight have room beside the computed values.
+  const explained = await call(`elanus/explain/${request.route}`, { ...request.body, computedPrefix: "$" }, { signal });
   const searched = explained.profile.details.query ?? search.q;
   /** @param {Record<string, any>} one */
   const corrected = (one) => (one.searchParams?.params.correct_typos ? { ...one, data: [searched] } : one);

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from elanus.base.errors import ElanusError
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.row_policies import PutRowPolicyRequest, RowAction
@@ -76,8 +77,8 @@ def test_only_rows_of_the_caller_show_a_key() -> None:
     async def scenario(world: World) -> None:
         client = await create_with_keys(world)
         await Server(world).protect()
-        for name, action, using in (("own", RowAction.DELETE, "id < 2"), ("all", RowAction.QUERY, "id >= 0")):
-            with pytest.raises(Exception, match="rare is null" if name == "all" else "polic"):
+        for name, action, using in (("own", RowAction.DELETE, "id in [0, 1]"), ("all", RowAction.QUERY, "true")):
+            with pytest.raises(ElanusError, match="rare is null" if name == "all" else "polic"):
                 await client.delete("rare != 1", principal="ann")
             policy = PutRowPolicyRequest(collection="c", name=name, actions=(action,), using=using)
             await world.proxy.put_row_policy(policy)

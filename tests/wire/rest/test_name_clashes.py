@@ -16,7 +16,7 @@ from tests.wire.rest.rest_client import RestClient
 pytestmark = pytest.mark.slow
 
 STORED = {"distance": 42.5, "highlight": "mine", "$query": "mine", "$score": 1, "$score[0]": 1}
-WORDS = {"data": ["hawk"], "annsField": "words"}
+WORDS = {"data": ["falcon"], "annsField": "words"}
 MARKED = WORDS | {"highlighter": {"params": {"highlight_search_text": True}}}
 BUCKETS = {"searchAggregation": {"fields": ["text"], "size": 1, "topHits": {"size": 1}}}
 
@@ -31,7 +31,7 @@ def client(address: str) -> Iterator[Any]:
     schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["words"]))
     indexes = client.prepare_index_params("words", metric_type="BM25")
     client.create_collection("clashes", schema=schema, index_params=indexes, consistency_level="Strong")
-    client.insert("clashes", [{"id": 1, "text": "hawk", **STORED}])
+    client.insert("clashes", [{"id": 1, "text": "falcon", **STORED}])
     yield client
     client.close()
 
@@ -63,19 +63,20 @@ def test_a_prefix_makes_room_for_both(rest: RestClient) -> None:
 
 def test_search_text_names_the_field(client: Any) -> None:
     with pytest.raises(ElanusError, match=r"field \$score has"):
-        elanus.search_text(client, "clashes", "hawk")
+        elanus.search_text(client, "clashes", "falcon")
     with pytest.raises(ElanusError, match=r"field \$query has"):
-        elanus.search_text(client, "clashes", "hawk", correct_typos=True)
-    (hit,) = elanus.search_text(client, "clashes", "hakw", correct_typos=True, output_fields=["distance"])
-    assert (hit["distance"], hit["$query"]) == (42.5, "hawk")
+        elanus.search_text(client, "clashes", "falcon", correct_typos=True)
+    (hit,) = elanus.search_text(client, "clashes", "falcno", correct_typos=True, output_fields=["distance"])
+    assert (hit["distance"], hit["$query"]) == (42.5, "falcon")
 
 
 @pytest.mark.usefixtures("client")
 def test_the_command_shows_both_or_names_the_field(address: str, capsys: pytest.CaptureFixture[str]) -> None:
-    command = ["search", "clashes", "hawk", "--from", f"http://{address}"]
+    command = ["search", "clashes", "falcon", "--from", f"http://{address}"]
     assert not cli.main(command)
     output = capsys.readouterr().out
     assert "(score 0.2877)" in output and "distance: 42.5" in output
     for option, name in (("--json", "distance"), ("--correct-typos", "$query")):
-        assert cli.main([*command, option])
+        with pytest.raises(SystemExit):
+            cli.main([*command, option])
         assert f"the stored field {name} has" in capsys.readouterr().err

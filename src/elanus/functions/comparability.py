@@ -25,6 +25,8 @@ EQUAL_REVISION: Final = "revision_is_equal"
 _PROMPTS: Final = (prompts.INGESTION_PROMPT, prompts.SEARCH_PROMPT)
 _REVISIONS: Final = (REVISION, PLUGIN_REVISION)
 _MODEL: Final = ("provider", "model_name")
+_TASKS: Final[tuple[str, ...]] = ("task", "prompt_name")
+"""They choose a prompt at the provider."""
 _DEFAULT_TASKS: Final = {"vertexai": "DOC_RETRIEVAL"}
 
 type _Settings = dict[str, object]
@@ -70,7 +72,7 @@ def _read_settings(function: FunctionSchema) -> _Settings:
     params, parameters = lowercase_keys(function.params), Parameters(function.params)
     provider = parameters.text("provider").lower()
     usage = EMBEDDING_USAGE.get(provider)
-    options = {name: parameters.text(name) for name in ("task", "prompt_name") if usage and name in usage.parameters}
+    options = {name: parameters.text(name) for name in _TASKS if usage and name in usage.parameters}
     if options.get("task") == _DEFAULT_TASKS.get(provider, ""):
         del options["task"]
     options |= {name: parameters.text(name) for name in _REVISIONS}

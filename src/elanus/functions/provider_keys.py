@@ -1,6 +1,6 @@
 """Recognizes, masks and removes the keys of model providers among a function's parameters.
 
-Every user can describe a collection, so no key may enter a schema. A key is the value of a parameter such as `api_key`,
+Every user can describe a collection, so no key may enter a schema. A key is the value of a parameter such as "api_key",
 or the login or a query value such as `?key=` of a URL. `credential` only names a key of the server. Schemas of earlier
 releases may hold keys: those stay stored, and clients get `MASK`, which counts as a key wherever it is sent back.
 """

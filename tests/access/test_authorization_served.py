@@ -15,6 +15,7 @@ import pytest
 
 from elanus.base.runtime.system import real_runtime
 from elanus.model.errors import RequestError
+from elanus.model.limiting_words import find_write_limit
 from elanus.model.requests import CollectionReply, CollectionRequest
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
@@ -196,6 +197,13 @@ BODIES: Final[dict[str, dict[str, Any]]] = {
 """The fields that each path needs in addition to `BODY`."""
 
 
+def body_for(path: str) -> dict[str, Any]:
+    """Return a valid body. It has only those limits that the route takes, since some routes refuse others."""
+    accepted = PATHS[path][0].__struct_encode_fields__
+    members = BODY | BODIES.get(path, {})
+    return {name: value for name, value in members.items() if name in accepted or not find_write_limit(name)}
+
+
 OPEN_PATHS: Final = {
     "collections/describe": "whoever may see a collection is told what else they may know",
 }
@@ -213,7 +221,7 @@ def test_rest_enforces_authorization_decisions(loop: asyncio.AbstractEventLoop, 
             for path in PATHS:
                 server.observed.clear()
                 headers = {"Authorization": f"Bearer {token}"} if token else {}
-                body = json.dumps(BODY | BODIES.get(path, {}))
+                body = json.dumps(body_for(path))
                 connection.request("POST", f"/v2/vectordb/{path}", body, headers)
                 response = connection.getresponse()
                 message = json.loads(response.read())

@@ -135,7 +135,7 @@ READS_OF_ROWS: Final[Mapping[str, list[Read]]] = {
         {"groupByFields": ["level"], "outputFields": ["level", "count(*)", "max(id)"]},
         {"filter": "text_match(text, 'owl') or weight < 1"},
     ),
-    "entities/get": _posts("entities/get", {"id": SOME_KEYS}, {"id": [1]}, {"id": [2]}),
+    "entities/get": _posts("entities/get", *({"id": keys, "filter": ""} for keys in (SOME_KEYS, [1], [2]))),
     "entities/search": _posts(
         "entities/search",
         DENSE | {"outputFields": ["*"]},
@@ -151,7 +151,7 @@ READS_OF_ROWS: Final[Mapping[str, list[Read]]] = {
     "entities/hybrid_search": _posts("entities/hybrid_search", HYBRID),
     "entities/advanced_search": _posts("entities/advanced_search", HYBRID),
     "v1/query": _posts("/v1/vector/query", {}),
-    "v1/get": _posts("/v1/vector/get", {"id": SOME_KEYS}),
+    "v1/get": _posts("/v1/vector/get", {"id": SOME_KEYS, "filter": ""}),
     "elanus/explain/search": _posts("/elanus/explain/search", DENSE),
     "elanus/explain/hybrid_search": _posts("/elanus/explain/hybrid_search", HYBRID),
     "elanus/explain/query": _posts("/elanus/explain/query", {}),

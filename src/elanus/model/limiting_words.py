@@ -12,6 +12,8 @@ from elanus.model.errors import BadParameterError
 
 CACHED_WORDS_MAX: Final = 1024
 NAME_CHARACTERS_MAX: Final = 64
+UNKNOWN_NAMES_MAX: Final = 256
+"""Distinct ones in a body, or in one set of parameters. Each is compared with all limiting words."""
 LONG_WORD_LETTERS_MIN: Final = 9
 """A word of this length may have two mistakes, and a shorter one only one."""
 
@@ -101,6 +103,8 @@ def find_write_limit(name: str) -> Limit | None:
 
 def check_ignored_parameters(ignored: Mapping[str, object], place: str, advice: Mapping[Limit, str]) -> None:
     """Raise BadParameterError if one of the parameters that `place` ignores would limit a read."""
+    if len(ignored) > UNKNOWN_NAMES_MAX:
+        raise BadParameterError(f"there are more than {UNKNOWN_NAMES_MAX} unknown names in {place}: remove them")
     for name, value in ignored.items():
         if not is_empty(value) and (limit := find_limit(name)):
             remedy = advice.get(limit) or f"this call takes no {limit.value}, so remove it"

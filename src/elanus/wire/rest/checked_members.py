@@ -11,6 +11,7 @@ from typing import Any, Final
 from elanus.model.errors import BadParameterError
 from elanus.model.limiting_words import (
     NAME_CHARACTERS_MAX,
+    UNKNOWN_NAMES_MAX,
     Limit,
     advise,
     find_limit,
@@ -19,8 +20,6 @@ from elanus.model.limiting_words import (
     is_empty,
 )
 
-UNKNOWN_MEMBERS_MAX: Final = 256
-"""Distinct ones in one body. Each is compared with all limiting words."""
 _OPTION_GROUPS: Final = frozenset(("param", "params", "parameters", "options", "searchparam", "searchparams"))
 """Names under which a caller may nest a limit."""
 _READS: Final = frozenset(("search", "hybrid_search", "advanced_search", "query", "get", "get_stats"))
@@ -36,6 +35,7 @@ class CheckedMembers:
     def __init__(self, *, takes_snake_case: bool = True, is_write: bool = False) -> None:
         self._fold = fold_name if takes_snake_case else str.lower
         self._find_limit = find_write_limit if is_write else find_limit
+        self._unknown_names: set[str] = set()
         self.ignored: list[str] = []
 
     def rename(self, members: Mapping[str, Any], accepted_names: Iterable[str]) -> dict[str, Any]:
@@ -67,8 +67,9 @@ class CheckedMembers:
 
     def _ignore(self, spelling: str, value: Any, accepted_names: Iterable[str]) -> None:
         nested = value if isinstance(value, dict) and fold_name(spelling) in _OPTION_GROUPS else {}
-        if len(self.ignored) + len(nested) >= UNKNOWN_MEMBERS_MAX:
-            raise BadParameterError(f"the body has more than {UNKNOWN_MEMBERS_MAX} unknown members: remove them")
+        self._unknown_names.update((spelling,), nested)
+        if len(self._unknown_names) > UNKNOWN_NAMES_MAX:
+            raise BadParameterError(f"the body has more than {UNKNOWN_NAMES_MAX} unknown members: remove them")
         for name, member in ((spelling, value), *nested.items()):
             if not is_empty(member) and (limit := self._find_limit(name)):
                 place = spelling if member is value else f"{spelling}.{name}"

@@ -212,8 +212,8 @@ def test_token_fixes_the_principal(server: LocalServer, issuer: str) -> None:
     with closing(MilvusClient(server.uri, token=ROOT)) as root:
         root.create_collection("notes", 2, id_type=DataType.VARCHAR, max_length=9)
         root.insert("notes", [{"id": tenant, "vector": [1, 1]} for tenant in ("north", "south")])
-        root.create_row_policy("notes", "own", "permissive", ["query", "search"], using_expr="id == $current_principal")
         root.alter_collection_properties("notes", {"rls.enabled": "true"})
+        root.create_row_policy("notes", "own", "permissive", ["query", "search"], using_expr="id == $current_principal")
     token = sign(issuer, realm={"roles": "ops"})
     for connect in (MilvusClient, elanus.connect):
         with closing(connect(server.uri, token=token)) as client:

@@ -112,7 +112,7 @@ def make_arguments() -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:
         "add_collection_field": {"nullable": True},
         "add_collection_struct_field": {"field_name": "parts", "nullable": True},
         "add_function_field": {"index_params": sparse_index},
-        "create_collection": {"schema": schema},
+        "create_collection": {"schema": schema, "properties": {"rls.enabled": "false"}},
         "create_row_policy": {"using_expr": "id == 0"},
         "delete": {"ids": [2]},
         "drop_collection": {"collection_name": "renamed"},

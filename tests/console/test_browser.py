@@ -775,6 +775,8 @@ def test_row_policies_are_managed_and_applied(uri: str, open_tab: OpenTab) -> No
     create(uri, "owned", owner, [{"id": key, "owner": ("ada", MARKUP)[key % 2]} for key in range(4)])
     tab = open_tab(uri)
     tab.open("/collections/default/owned/policies")
+    tab.button("Prepare policies…").click()
+    confirm(tab, "Prepare", "Policies can be prepared")
     tab.button("New policy").click()
     tab.field("Name").fill("own")
     tab.field("Stored rows").fill("owner > 1")

@@ -52,6 +52,7 @@ async def _by_level(world: World) -> Server:
     server, rng = Server(world), random.Random(0)
     await server.create(shards=1)
     await server.post("entities/insert", data=[random_row(rng, key, level=key % 3) for key in range(6)])
+    await server.protect(False)
     await server.add_policy("by_level", BY_LEVEL, READS)
     await server.set_tags("ada", level=1)
     await server.protect()
@@ -172,7 +173,7 @@ def test_no_earlier_release_can_serve_a_protected_collection() -> None:
 
 
 def test_skipping_and_turning_off_need_their_privileges() -> None:
-    granted = {"app": ["CollectionAdmin"], "etl": ["Query", "SkipRLS"], "owner": []}
+    granted = {"app": ["CollectionAdmin", "ActAsPrincipal"], "etl": ["Query", "SkipRLS"], "owner": []}
     policy = Policy(
         version=99,
         users=tuple(User(name=user, password_hash="x", roles=(user,)) for user in granted),

@@ -281,6 +281,7 @@ def test_every_read_equals_that_of_only_the_permitted_rows(seed: int) -> None:
         server = Server(world)
         await server.create(by_owner=by_owner, shards=shards)
         await _fill(server, "c", rows)
+        await server.protect(False)
         await server.add_policies(policies, READS)
         await server.protect()
         for number, principal in enumerate(rng.sample(PRINCIPALS, 2)):
@@ -306,8 +307,8 @@ async def _owned(world: World, *, by_owner: bool = False, shards: int = 2, **pro
     server, rng = Server(world), random.Random(0)
     await server.create(by_owner=by_owner, shards=shards, properties=properties)
     await _fill(server, "c", [random_row(rng, key, owner=PRINCIPALS[key // 2 % 2]) for key in range(ROW_COUNT)])
-    await server.add_policy("own")
     await server.protect()
+    await server.add_policy("own")
     return server
 
 

@@ -2,7 +2,7 @@
 
 `BackupStore` and `RestoreStore` are specific to Elanus and authorize `elanus backup` and `elanus restore`. They are in
 no group, because the first can read everything and the second can add users. `MonitorServer` (nodes, resources and
-settings) and `ConfigureServer` (the log level) are specific to Elanus too.
+settings), `ConfigureServer` (the log level) and `ActAsPrincipal` are specific to Elanus too.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from elanus.access.policy import ANY
 
 ALL: Final = "All"
 """The name that stands for all privileges."""
+ACT_AS_PRINCIPAL: Final = "ActAsPrincipal"
+"""Lets a user of a protected collection name another principal than their own user name."""
 
 
 class ObjectType(StrEnum):
@@ -50,9 +52,9 @@ _OF_COLLECTIONS: Final = _names(
     """Load Release Compaction Insert Delete GetStatistics CreateIndex IndexDetail DropIndex Search Flush Query
     LoadBalance Import Upsert GetLoadingProgress GetLoadState CreatePartition DropPartition ShowPartitions HasPartition
     GetFlushState GetImportProgress ListImport AddCollectionField AlterCollectionSchema CreateSnapshot
-    DropSnapshot DescribeSnapshot ListSnapshots RestoreSnapshot ViewRLS ManageRLS SkipRLS"""
+    DropSnapshot DescribeSnapshot ListSnapshots RestoreSnapshot ViewRLS ManageRLS SkipRLS ActAsPrincipal"""
 )
-_OF_ROW_POLICIES: Final = _names("ViewRLS ManageRLS SkipRLS")
+_OF_ROW_POLICIES: Final = _names("ViewRLS ManageRLS SkipRLS ActAsPrincipal")
 """They are in no group, so that no earlier grant lets a user bypass or change row policies."""
 OF_SNAPSHOTS: Final = _names("CreateSnapshot DropSnapshot DescribeSnapshot ListSnapshots RestoreSnapshot")
 _OF_USERS: Final = _names("UpdateUser SelectUser")

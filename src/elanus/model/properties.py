@@ -285,7 +285,9 @@ def _declare_rows() -> Iterator[Property]:
         UNIQUE_KEYS_PROPERTY, _COLLECTION, _parse_boolean, None, effect, is_protective=True, refuses_near_misses=True
     )
     yield _guard(
-        ROW_SECURITY_PROPERTY, "`true` applies the [row policies](../guides/row-security.md) to every read and write."
+        ROW_SECURITY_PROPERTY,
+        "`true` applies the [row policies](../guides/row-security.md) to every read and write. A policy can be "
+        "created only once this is set, to either value.",
     )
     yield _guard(ROW_SECURITY_FORCED_PROPERTY, f"`true` forbids `skip_rls`. It needs `{ROW_SECURITY_PROPERTY}`.")
     yield _guard(

@@ -26,7 +26,7 @@ CACHED_SHAPE_BYTES_MAX: Final = 64 * KIB
 """The plan of a larger shape is not cached."""
 
 _FILTER: Final = ("filter", "templates")
-_CALLER: Final = ("principal", "skip_rls", "skip_denied_to")
+_CALLER: Final = ("principal", "skip_rls", "skip_denied_to", "principal_denied_to")
 _TIME: Final = (
     "level",
     "guarantee_timestamp",

@@ -69,6 +69,8 @@ class RowRequest(CollectionRequest, frozen=True, kw_only=True):
     skip_rls: bool = False
     skip_denied_to: str = ""
     """Set by access control to the user, if the request sets `skip_rls` without that privilege."""
+    principal_denied_to: str = ""
+    """Set by access control to the user, if the request names another principal without `ActAsPrincipal`."""
 
 
 class ListCollectionsRequest(Request, frozen=True, kw_only=True):

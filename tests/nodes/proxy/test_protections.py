@@ -42,7 +42,7 @@ def test_new_near_misses_are_refused_and_stored_ones_warn(monkeypatch: pytest.Mo
         ):
             with pytest.raises(BadParameterError, match=r"did you mean history\.seconds"):
                 await call
-        await alter(world, {"rls.enable": "true", "owner": "ada"})
+        await alter(world, {"rls.enable": "true", "rls.enabled": "false", "owner": "ada"})
         await Server(world).add_policy("own", "name == $current_principal")
         warnings = (await world.process.coordinator.status_report()).warnings
         assert {warning.kind for warning in warnings if warning.collection == "c"} == {

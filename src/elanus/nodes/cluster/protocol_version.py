@@ -43,6 +43,9 @@ REPLACES_KEYS: Final = 10
 SCOPES_DELETES: Final = 10
 """From this version, every node obeys `ShardRead.with_repeated_keys` and `ShardWrite.delete_partition_ids`."""
 
+CHECKS_PRINCIPALS: Final = 10
+"""Naming another principal needs `ActAsPrincipal`, and a custom privilege group may contain that privilege."""
+
 
 class IncompatibleReleaseError(ElanusError):
     """This process's release cannot run together with the cluster. It has not joined."""

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 
+from elanus.access.principals import check_privileges
 from elanus.access.row_policies import check_name, check_principal, condition_of, no_policy_error
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import KIB, MIB
@@ -27,7 +28,6 @@ from elanus.base.telemetry.profile import leave_profile
 from elanus.expr.filters import named_values
 from elanus.expr.row_policies import bind_condition
 from elanus.model.columns import Column
-from elanus.model.errors import NotPermittedError
 from elanus.model.requests import (
     DeleteRequest,
     HybridSearchRequest,
@@ -59,8 +59,8 @@ class _Principal:
     def view(self, entry: CollectionEntry, request: RowRequest, action: RowAction) -> CollectionEntry:
         """Return the entry as the request may use it. Raises RowAccessDeniedError or NotPermittedError."""
         access = self.access
-        if access.is_enabled and request.skip_denied_to:
-            raise NotPermittedError("SkipRLS", request.skip_denied_to, entry.view.description.database)
+        if access.is_enabled:
+            check_privileges(request, entry.view.description.database)
         if access.is_enabled and (request.skip_rls or not request.principal):
             check_principal(action, request.principal, skips=request.skip_rls, is_forced=access.is_forced)
         if self.base is not entry:

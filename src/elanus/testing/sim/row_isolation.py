@@ -112,7 +112,7 @@ async def _run(rng: random.Random, way: str, cluster: VirtualCluster) -> None:
 
 async def _prepare(cluster: VirtualCluster, way: str) -> None:
     client, proxy = Client(cluster), cluster.proxy
-    await client.create(shard_count=2)
+    await client.create(shard_count=2, properties={ROW_SECURITY_PROPERTY: "false"})
     await client.insert([row(SECRET_KEY, 1)])
     own = PutRowPolicyRequest(collection="c", name="own", actions=tuple(RowAction), using=_OWN, check=_OWN)
     await proxy.put_row_policy(own)

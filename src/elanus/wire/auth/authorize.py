@@ -20,7 +20,7 @@ from elanus.access.authorize import Authorizer
 from elanus.access.grants import GrantFilter
 from elanus.access.identity import Identity
 from elanus.access.policy import ANY, ROOT
-from elanus.access.privileges import OF_SNAPSHOTS, PRIVILEGES, ObjectType, PrivilegeLevel
+from elanus.access.privileges import ACT_AS_PRINCIPAL, OF_SNAPSHOTS, PRIVILEGES, ObjectType, PrivilegeLevel
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.tasks import take_turns
 from elanus.model.caller import Caller
@@ -46,6 +46,7 @@ from elanus.model.requests import (
 from elanus.model.row_edits import EditRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
+from elanus.nodes.cluster.protocol_version import CHECKS_PRINCIPALS, ClusterProtocol
 from elanus.wire.auth.authenticate import Authenticator
 from elanus.wire.rpc_spec import Call, RequiredPrivilege, visible_jobs
 
@@ -56,6 +57,9 @@ _ID_FIELDS: Final = {"collection": "authorized_id", "alias": "authorized_alias_i
 
 class AccessState(Protocol):
     """What the gate needs from the proxy."""
+
+    @property
+    def protocol(self) -> ClusterProtocol: ...
 
     def rights(self) -> Authorizer:
         """Return the rights of the newest policy. Raises UnavailableError if the cached policy has expired."""
@@ -133,6 +137,8 @@ class AccessGate:
             request = await self._check_also(user, "Delete", request)
         if isinstance(request, RowRequest) and request.skip_rls:
             return await self._check_skip(user, request)
+        if isinstance(request, RowRequest) and _names_other_principal(user, request):
+            return await self._check_principal(user, request)
         if isinstance(request, AlterPropertiesRequest) and request.changes_any(ROW_SECURITY_PROPERTIES):
             return await self._check_also(user, "ManageRLS", request)
         return request
@@ -178,7 +184,7 @@ class AccessGate:
             try:
                 await self._authorize(user, "SkipRLS", subject._replace(collection_id=source_id))
             except NotPermittedError:
-                return replace(request, skip_denied_to=user)
+                return replace(request, skip_denied_to=str(user))
         return request
 
     async def _check_skip(self, user: str, request: RowRequest) -> RowRequest:
@@ -186,7 +192,24 @@ class AccessGate:
         try:
             return await self._check_also(user, "SkipRLS", request)
         except NotPermittedError:
-            return replace(request, skip_denied_to=user)
+            return replace(request, skip_denied_to=str(user))
+
+    async def _check_principal(self, user: str, request: RowRequest) -> RowRequest:
+        """Mark a request that may not name its principal. Only a protected collection refuses it.
+
+        An undelete also reads its source as that principal.
+        """
+        if self._known.rights().allows(user, ACT_AS_PRINCIPAL, ANY, ANY):
+            return request
+        if self._known.protocol.active < CHECKS_PRINCIPALS:
+            return request
+        try:
+            if isinstance(request, EditRequest) and request.source:
+                source = Subject(request.database or DEFAULT_DATABASE, request.source, request.authorized_source_id)
+                request = replace(request, authorized_source_id=await self._authorize(user, ACT_AS_PRINCIPAL, source))
+            return await self._check_also(user, ACT_AS_PRINCIPAL, request)
+        except NotPermittedError:
+            return replace(request, principal_denied_to=str(user))
 
     async def _check_call(self, user: str, call: Call, request: Any) -> Any:
         # Adding a field takes the same privilege by either call.
@@ -273,6 +296,12 @@ def fix_principal(user: str, request: Any) -> Any:
     if request.principal not in ("", user.principal):
         raise CallerError(f"permission deny: the token is for the principal {user.principal}; omit rls_principal")
     return replace(request, principal=user.principal)
+
+
+def _names_other_principal(user: str, request: RowRequest) -> bool:
+    """Return whether the request's principal is neither the user nor the one that the credential fixes."""
+    fixed = user.principal if isinstance(user, Identity) else ""
+    return request.principal not in ("", user, fixed)
 
 
 def _check_key_change(privileges: Authorizer, user: str, request: NewKeyRequest | RevokeKey) -> None:

@@ -30,6 +30,7 @@ import { viewerOf } from "./principal.js";
  * @property {Field} key
  * @property {boolean} isDynamic
  * @property {boolean} isProtected Whether it has row-level security.
+ * @property {boolean} takesPolicies Whether `rls.enabled` is set, to either value.
  * @property {boolean} isForced Whether `skipRls` is forbidden.
  * @property {any} described The response of `collections/describe`.
  */
@@ -64,9 +65,10 @@ export async function describe(target, signal) {
   const key = fields.find((field) => field.primaryKey);
   const properties = fromPairs(described.properties);
   const [isProtected, isForced] = ["rls.enabled", "rls.force"].map((name) => /^true$/i.test(properties[name]));
+  const takesPolicies = /^(true|false)$/i.test(properties["rls.enabled"]);
   const viewer = isProtected && viewerOf(target);
   const isDynamic = described.enableDynamicField;
-  return { target: { ...target, ...viewer }, fields, key, isDynamic, isProtected, isForced, described };
+  return { target: { ...target, ...viewer }, fields, key, isDynamic, isProtected, takesPolicies, isForced, described };
 }
 
 /** @param {Field} field */

@@ -28,6 +28,7 @@ from elanus.model.status import (
     SegmentList,
     SlowQuery,
     StatusReport,
+    StatusWarning,
 )
 from elanus.nodes.cluster.fitness_warnings import mark_unfit, warn_of_verdict
 from elanus.nodes.coordinator.api.base import DdlRunner, Service
@@ -38,7 +39,7 @@ from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCo
 from elanus.nodes.coordinator.status.jobs import summarize_job, warn_of_jobs
 from elanus.nodes.coordinator.status.models import list_unrecorded_models, warn_of_pooling
 from elanus.nodes.coordinator.status.placement import MemoryNeed, MoveStatus, warn_of_caches
-from elanus.nodes.coordinator.status.protections import warn_of_protections
+from elanus.nodes.coordinator.status.protections import warn_of_principals, warn_of_protections
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
 from elanus.nodes.protocols.monitoring import ProcessMonitoring, ProcessReport, ShardUsage, WalUsage
@@ -69,6 +70,7 @@ class StoreMonitor(Service):
             self._backup_status(),
         )
         counts = await self._counts(wals, loaded)
+        principal_warnings = await self._warn_of_principals()
         counts.built.update(summed_built_rows(reports.values()))
         await self._check_models(self._list_active(counts.growing))
         records = self._list_active(counts.growing)  # Listed again, since the catalog can change during any call.
@@ -99,6 +101,7 @@ class StoreMonitor(Service):
             *moves.warnings(),
             *warn_of_caches(loaded),
             *warn_of_protections(leader, records),
+            *principal_warnings,
             *warn_of_pooling(model_users, reports.values(), leader.catalog.database_name),
             *(warning for one in collections for warning in one.warnings()),
         ]
@@ -140,6 +143,13 @@ class StoreMonitor(Service):
         monitors = dict(self.leader.peers.monitors)
         if silent := monitors.keys() - await self._call_nodes(monitors, lambda node: node.set_own_log_level(level)):
             raise UnavailableError(f"the log level is set, except on the nodes {sorted(silent)}, which did not answer")
+
+    async def _warn_of_principals(self) -> list[StatusWarning]:
+        """Return no warning while the metadata store does not answer, which the report says itself."""
+        try:
+            return await self.leader.tasks.timeout(NODE_CALL_S_MAX, warn_of_principals(self.leader))
+        except ElanusError, TimeoutError:
+            return []
 
     # --- asking the nodes -------------------------------------------------------------------------------------------
     async def _call_nodes[T, N](

@@ -7,11 +7,13 @@ import msgspec
 from elanus.access.changes import lengthens_description
 from elanus.access.grants import with_renamed, without_database
 from elanus.access.policy import FIRST_POLICY, ROOT, Policy, User
+from elanus.access.privileges import ACT_AS_PRINCIPAL
 from elanus.access.restore import PolicyChange, revokes_access
 from elanus.meta.access import fetch_policy
 from elanus.meta.catalog import run
 from elanus.meta.store import Transaction
 from elanus.model.errors import BadParameterError
+from elanus.nodes.cluster.protocol_version import CHECKS_PRINCIPALS
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyPropagator
 from elanus.nodes.coordinator.leader import Leader
@@ -62,6 +64,10 @@ class AccessControl(Service):
                     "the record of all users, roles and grants is half full, and the rest is kept for new ones: "
                     "send a description that is no longer than the stored one"
                 )
+            if any(ACT_AS_PRINCIPAL in group.privileges for group in updated.groups):
+                # The previous release ignores a grant of an unknown privilege, but fails on a group that has one.
+                feature = f"{ACT_AS_PRINCIPAL} can be granted to a role now, but a privilege group that contains it"
+                leader.context.protocol.require(CHECKS_PRINCIPALS, feature)
             leader.counts.check_policy(old.policy, updated)
             changed = await leader.ddl_lock.logged(old.changed(updated))
             await run(leader.context.meta, changed, (leader.guard,))

@@ -133,6 +133,8 @@ class RowPolicies(Service):
                 description=request.description,
                 created_ms=self.leader.context.runtime.clock.now_ms(),
             )
+            if not request.replaces:
+                _check_protection_is_chosen(record)
             await self._store(record, with_policy(record.row_policies, policy, replaces=request.replaces))
 
     @uninterrupted
@@ -172,6 +174,15 @@ class RowPolicies(Service):
                 await self.ddl.commit(remove(stored), collection_id)
             else:
                 await self.leader.confirm()
+
+
+def _check_protection_is_chosen(record: Collection) -> None:
+    """Raise RequestError if a new policy would protect nothing, and the collection does not say that this is meant."""
+    if not record.schema.is_protected and record.properties.get(ROW_SECURITY_PROPERTY, "").lower() != "false":
+        raise RequestError(
+            f"a row policy would protect nothing, because {record.name} does not have the property "
+            f"{ROW_SECURITY_PROPERTY}: set it to true first, or to false to prepare policies that do not apply yet"
+        )
 
 
 def with_protection(schema: CollectionSchema, properties: dict[str, str]) -> CollectionSchema:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from elanus.access.principals import check_privileges
 from elanus.access.row_policies import check_name, check_principal, condition_of, no_policy_error
 from elanus.meta.catalog import fetch
 from elanus.meta.records import Collection, PrincipalTags, principal_key
-from elanus.model.errors import NotPermittedError
 from elanus.model.imports import ImportRequest
 from elanus.model.properties import ROW_SECURITY_FORCED_PROPERTY, is_enabled
 from elanus.model.row_policies import RowAccessDeniedError, RowAction, Tags
@@ -23,8 +23,7 @@ async def import_condition(leader: Leader, record: Collection, request: ImportRe
     if not record.schema.is_protected:
         return b""
     action, principal = RowAction.INSERT, request.principal
-    if request.skip_denied_to:
-        raise NotPermittedError("SkipRLS", request.skip_denied_to, leader.catalog.database_name(record.database_id))
+    check_privileges(request, leader.catalog.database_name(record.database_id))
     is_forced = is_enabled(record.properties, ROW_SECURITY_FORCED_PROPERTY)
     check_principal(action, principal, skips=request.skip_rls, is_forced=is_forced)
     if request.skip_rls:

@@ -39,7 +39,7 @@ export async function render(context, collection) {
   ]);
   return [
     switchCard(context, collection),
-    policyCard(context, target, policies),
+    policyCard(context, collection, policies),
     await principalCard(context, target, principals),
   ];
 }
@@ -68,10 +68,10 @@ function switchCard({ can }, { target, isProtected, isForced }) {
 
 /**
  * @param {Context} context
- * @param {Target} target
+ * @param {Collection} collection
  * @param {Policy[]} policies
  */
-function policyCard({ can }, target, policies) {
+function policyCard({ can }, { target, takesPolicies }, policies) {
   /** @param {Policy} policy */
   const actions = (policy) => {
     const { policyName } = policy;
@@ -99,8 +99,21 @@ function policyCard({ can }, target, policies) {
     ],
     policies,
   );
-  const create = can("ManageRLS") && button("New policy", () => editPolicy(target), { kind: "small", icon: "plus" });
-  return card("Policies", create, policies.length ? rows : padded(h("p", "muted", "No policies yet.")));
+  const prepare = () =>
+    confirmDestroy({
+      title: "Prepare policies",
+      warning: "Until you turn row-level security on, the policies do not apply, and every reader sees all rows.",
+      submit: "Prepare",
+      action: () =>
+        call("collections/alter_properties", { ...target, properties: { "rls.enabled": false } }).then(
+          () => "Policies can be prepared",
+        ),
+    });
+  const control = takesPolicies
+    ? button("New policy", () => editPolicy(target), { kind: "small", icon: "plus" })
+    : can("CreateCollection") && button("Prepare policies…", prepare, { kind: "small" });
+  const none = takesPolicies ? "No policies yet." : "Turn row-level security on first, or prepare policies for later.";
+  return card("Policies", can("ManageRLS") && control, policies.length ? rows : padded(h("p", "muted", none)));
 }
 
 /**
@@ -204,14 +217,16 @@ async function principalCard({ can, query, signal }, target, names) {
  * @param {Context} context
  * @param {Collection} collection
  */
-function viewerButtons({ can }, { target, isForced }) {
+function viewerButtons({ can, user }, { target, isForced }) {
   const choose = () => {
-    const name = input({ required: true, value: target.rlsPrincipal });
+    const isConfined = !can("ActAsPrincipal");
+    const name = input({ required: true, value: target.rlsPrincipal ?? (isConfined ? user : "") });
+    const hint = isConfined ? "Another principal than your own needs the privilege ActAsPrincipal" : undefined;
     const action = async () => {
       setViewer(target, { rlsPrincipal: name.value });
       return `Showing the rows of ${name.value}`;
     };
-    openForm({ title: "View as a principal", content: [labelled("Principal", name)], submit: "View", action });
+    openForm({ title: "View as a principal", content: [labelled("Principal", name, hint)], submit: "View", action });
   };
   const skip = () => {
     setViewer(target, { skipRls: true });

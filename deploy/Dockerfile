@@ -1,7 +1,9 @@
 # syntax=docker/dockerfile:1
 # One image for every deployment: `serve` for a standalone server, `run ROLE` for a process of a cluster.
 #   docker build -f deploy/Dockerfile -t elanus .    (--build-arg EXTRAS=… chooses other extras)
-#   docker run -p 19530:19530 -v elanus:/data elanus
+#   docker run -p 19530:19530 -v elanus:/data -e ELANUS_ACCESS_ENABLED=true -e ELANUS_ROOT_PASSWORD elanus
+# It starts only once ELANUS_ACCESS_ENABLED is given. Without passwords, publish the port on loopback:
+#   docker run -p 127.0.0.1:19530:19530 -v elanus:/data -e ELANUS_ACCESS_ENABLED=false elanus
 # It also takes Milvus's command, `milvus run standalone`, with its volume /var/lib/milvus.
 FROM python:3.14-slim AS build
 WORKDIR /source

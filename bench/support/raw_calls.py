@@ -15,6 +15,7 @@ import grpc
 import numpy as np
 from pymilvus import DataType, MilvusClient
 from pymilvus.client.prepare import Prepare
+from tests.support.launcher import name_root_password
 
 from bench.support.server_process import Server, free_ports
 from bench.systems.client import first_answer
@@ -64,6 +65,7 @@ def start(stack: ExitStack, source: Path | None, *options: str) -> tuple[Server,
     (port,) = free_ports(1)
     options = (*options, "--data", str(directory / "data"), "--port", str(port), "--metrics-port", "-1")
     environment = {} if source is None else {"PYTHONPATH": str(source.resolve())}
+    environment |= name_root_password(options)
     command = (sys.executable, "-m", "elanus", "serve", *options)
     server = stack.enter_context(Server(command, directory / "server.log", environment, directory))
     first_answer(Milvus(port), 60)

@@ -6,6 +6,8 @@ name: elanus-cluster
 x-role: &role
   build: {context: ../.., dockerfile: deploy/Dockerfile}
   environment:
+    # For passwords, write "true", and add ELANUS_ROOT_PASSWORD and ELANUS_CLUSTER_NETWORK_IS_PRIVATE: "true".
+    ELANUS_ACCESS_ENABLED: "false"
     ELANUS_CLUSTER_META: etcd://etcd:2379/elanus
     ELANUS_CLUSTER_STORE: s3://elanus/cluster
     ELANUS_CLUSTER_CACHE: /cache

@@ -8,6 +8,7 @@ services:
     build: {context: ../.., dockerfile: deploy/Dockerfile}
     command: [serve, --data=/data, --host=0.0.0.0]
     environment:
+      ELANUS_ACCESS_ENABLED: "false" # For passwords, write "true" and add ELANUS_ROOT_PASSWORD.
       ELANUS_SERVER_STOP_GRACE_S: "20"
       TMPDIR: /cache
     ports:

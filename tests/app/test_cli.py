@@ -199,7 +199,7 @@ def test_sigterm_stops_cleanly_and_store_reopens(serve: Serve) -> None:
 
 @pytest.mark.slow
 def test_listening_on_all_interfaces_warns(serve: Serve) -> None:
-    assert "warning: 0.0.0.0" in serve("--host", "0.0.0.0").errors()
+    assert "warning: 0.0.0.0" in serve("--host", "0.0.0.0", "--access", "false").errors()
 
 
 @pytest.mark.slow

@@ -22,6 +22,7 @@ from elanus.app.commands import flags
 from elanus.app.config import settings
 from elanus.app.config.store_urls import kafka_location
 from elanus.app.distributed.member import ROLE_NAMES
+from elanus.app.server.exposure import check_client_port, check_peer_port
 from elanus.wal.mq.pulsar_settings import client_properties, pulsar_location
 from tests.support.servers import LocalServer
 
@@ -150,10 +151,10 @@ def helm() -> Any:
     return pytest.importorskip("helm_python", reason="needs helm: pip install helm-python-sdk")
 
 
-def render(values: dict[str, Any]) -> list[dict[str, Any]]:
+def render(values: dict[str, Any], *, is_upgrade: bool = False) -> list[dict[str, Any]]:
     yaml = pytest.importorskip("yaml", reason="needs pyyaml, which kubernetes-validate brings")
     with helm().Chart.load(CHART) as chart:
-        rendered = chart.render(values=values, name="e")
+        rendered = chart.render(values=values, name="e", is_install=not is_upgrade, is_upgrade=is_upgrade)
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # ten times faster, if available
     texts = [text for name, text in rendered.items() if name.endswith(".yaml")]
     return [document for text in texts for document in yaml.load_all(text, loader) if document]
@@ -248,6 +249,7 @@ def check_pod(pod: dict[str, Any]) -> tuple[str, dict[str, str]]:
     provided = command_line().parse_args(container["args"])
     assert provided.role in ROLES
     assert settings_of(container).cluster.meta == SHARED["meta"]
+    check_peer_port(settings_of(container))
     security = container["securityContext"]
     assert security["readOnlyRootFilesystem"] and not security["allowPrivilegeEscalation"]
     assert pod["securityContext"]["runAsNonRoot"]
@@ -296,6 +298,7 @@ def test_broker_wal_examples_in_docs_are_valid() -> None:
         ({"backup": {"enabled": True}}, "backup.location"),
         ({"gateway": {"enabled": True}}, "gateway.parentRefs"),
         ({"ingress": {"enabled": True}}, "ingress.host"),
+        ({**SHARED, "networkPolicy": {"enabled": False}}, "would bypass access control"),
     ],
 )
 def test_chart_rejects_wrong_values(values: dict[str, Any], message: str) -> None:
@@ -315,8 +318,10 @@ def test_default_install_is_one_pod_on_a_volume() -> None:
         validate.validate(document, "1.30", strict=True)
     by_kind = {document["kind"]: document for document in documents}
     assert sorted(document["kind"] for document in documents) == [
+        "NetworkPolicy",
         "PersistentVolumeClaim",
         "Pod",
+        "Secret",
         "Service",
         "StatefulSet",
     ]
@@ -330,6 +335,59 @@ def test_default_install_is_one_pod_on_a_volume() -> None:
     selector = by_kind["Service"]["spec"]["selector"].items()
     assert selector <= pod["metadata"]["labels"].items()
     assert not selector <= by_kind["Pod"]["metadata"]["labels"].items(), "the test pod gets no traffic"
+
+
+def list_containers(documents: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the containers of the servers, and last that of `helm test`."""
+    servers = [one["spec"]["template"] for kind in ("StatefulSet", "Deployment") for one in of_kind(documents, kind)]
+    return [pod["spec"]["containers"][0] for pod in (*servers, *of_kind(documents, "Pod"))]
+
+
+@pytest.mark.parametrize("values", [{}, SHARED], ids=["standalone", "cluster"])
+def test_install_has_access_control_with_a_generated_password(values: dict[str, Any]) -> None:
+    documents = render(values | {"credentialsSecret": "own"})
+    (secret,), (other_secret,) = of_kind(documents, "Secret"), of_kind(render(values), "Secret")
+    assert secret["data"]["ELANUS_ROOT_PASSWORD"] != other_secret["data"]["ELANUS_ROOT_PASSWORD"]
+    assert secret["metadata"]["annotations"] == {"helm.sh/resource-policy": "keep"}
+    assert len(of_kind(documents, "NetworkPolicy")) == 1
+    *servers, job = list_containers(documents)
+    for container in (*servers, job):
+        assert [source["secretRef"]["name"] for source in container["envFrom"]] == [secret["metadata"]["name"], "own"]
+    for chosen in map(settings_of, servers):
+        assert chosen.access.enabled and chosen.cluster.network_is_private is bool(values)
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"settings": {"access.enabled": False}},
+        {"settings": {"access.root_password_file": "/secrets/root/password"}},
+        {"env": [{"name": "ELANUS_ROOT_PASSWORD", "valueFrom": {"secretKeyRef": {"name": "root", "key": "password"}}}]},
+    ],
+)
+def test_no_password_is_generated_where_none_is_needed(values: dict[str, Any]) -> None:
+    documents = render(values)
+    assert not of_kind(documents, "Secret")
+    assert not any("envFrom" in container for container in list_containers(documents))
+
+
+def test_network_is_not_called_private_without_the_policy() -> None:
+    tls = {f"cluster.tls_{name}": "file" for name in ("certificate", "key", "authority")}
+    for chosen in (tls, {"access.enabled": False}):
+        documents = render(SHARED | {"networkPolicy": {"enabled": False}, "settings": chosen})
+        assert not of_kind(documents, "NetworkPolicy")
+        assert not any(settings_of(pod["containers"][0]).cluster.network_is_private for pod in pods(documents))
+
+
+def test_upgrade_must_say_whether_the_release_has_access_control() -> None:
+    with pytest.raises(helm().HelmError, match=r"an upgrade must say .* 'settings\.access\\\.enabled=true'"):
+        render({}, is_upgrade=True)
+    for is_enabled in (True, False):
+        server, _ = list_containers(render({"settings": {"access.enabled": is_enabled}}, is_upgrade=True))
+        assert settings_of(server).access.enabled is is_enabled
+        check_client_port(settings_of(server))
+    server, _ = list_containers(render({"env": [{"name": "ELANUS_ACCESS_ENABLED", "value": "false"}]}, is_upgrade=True))
+    assert not any("access" in argument for argument in server["args"]), "an argument would override the variable"
 
 
 @pytest.mark.extended
@@ -509,6 +567,8 @@ def test_compose_file_runs_valid_commands_and_publishes_on_loopback(name: str, r
             named = {flags.FLAGS[flag].setting: value for flag, value in flags.provided_flags(provided).items()}
             chosen = settings.load(None, service.get("environment", {}), named)
             assert chosen.server.host == "0.0.0.0"
+            check_client_port(chosen)
+            check_peer_port(chosen)
             assert chosen.server.stop_grace_s < int(service["stop_grace_period"].removesuffix("s"))
             found.add(getattr(provided, "role", None))
     assert found == roles

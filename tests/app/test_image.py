@@ -93,7 +93,8 @@ def test_server_passes_the_health_check_and_stops_cleanly(buildah: list[str], tm
 
     log = tmp_path / "server.log"
     with log.open("w") as output:
-        runner = launch([*isolated, *buildah, "run", CONTAINER, *config["Entrypoint"], *config["Cmd"]], output)
+        run = ["run", "--env=ELANUS_ACCESS_ENABLED=false", CONTAINER]
+        runner = launch([*isolated, *buildah, *run, *config["Entrypoint"], *config["Cmd"]], output)
     tree = psutil.Process(runner.pid)
     try:
         wait_until(lambda: ":19530" in log.read_text() or runner.poll() is not None, log.read_text)

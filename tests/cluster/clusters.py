@@ -136,7 +136,7 @@ class Cluster:
         command += ["--cache", str(cache), "--host", address, "--port", str(CLIENT_PORT), "--metrics-port", "9091"]
         command += ["--peer-host", address, "--peer-port", str(PEER_PORT), "--lease", str(self.lease_s)]
         command += ["--log-level", "info"]
-        for setting, value in {**self.settings, **settings}.items():
+        for setting, value in {"access.enabled": "false", **self.settings, **settings}.items():
             command += ["--set", f"{setting}={value}"]
         made = RoleProcess(name, command, self.environment, self.folder / f"{name}.log")
         self.processes[name] = made

@@ -41,12 +41,13 @@ class StrictLoad:
     so it notices a port that closes too early. `authority` is the CA of an `https` URI.
     """
 
-    def __init__(self, uri: str, pause_s: float = 0.2, authority: Path | None = None) -> None:
+    def __init__(self, uri: str, pause_s: float = 0.2, authority: Path | None = None, token: str = "") -> None:
         tls = {} if authority is None else {"server_pem_path": str(authority), "server_name": "localhost"}
-        self.client = MilvusClient(uri, timeout=CALL_S_MAX, dedicated=True, **tls)
+        self.client = MilvusClient(uri, token=token, timeout=CALL_S_MAX, dedicated=True, **tls)
         self.name = f"load_{uuid.uuid4().hex}"
         self.turns = Counter[str]()
         self._uri = uri
+        self._login = {"Authorization": f"Bearer {token}"} if token else {}
         self._pause_s = pause_s
         secure = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=authority))
         self._opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), secure)
@@ -90,7 +91,7 @@ class StrictLoad:
     def post(self, route: str, **fields: Any) -> Any:
         """Make one REST call that must succeed, and return its data."""
         body = json.dumps({"collectionName": self.name, **fields}).encode()
-        headers = {"Content-Type": "application/json", "Request-Timeout": f"{CALL_S_MAX:.0f}"}
+        headers = {"Content-Type": "application/json", "Request-Timeout": f"{CALL_S_MAX:.0f}", **self._login}
         request = urllib.request.Request(f"{self._uri}/v2/vectordb/{route}", body, headers)
         with self._opener.open(request, timeout=CALL_S_MAX) as response:
             reply = json.load(response)

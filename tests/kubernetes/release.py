@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import uuid
 from collections.abc import Iterator
@@ -27,6 +28,11 @@ class Release:
     def uri(self) -> str:
         """The URI of the NodePort."""
         return f"http://127.0.0.1:{self.cluster.ports['node_port']}"
+
+    def read_token(self) -> str:
+        """Return root's token, with the password that the chart has generated."""
+        encoded = self.kubectl("get", "secret", "elanus-root-password", "-o", "jsonpath={.data.ELANUS_ROOT_PASSWORD}")
+        return f"root:{base64.b64decode(encoded).decode()}"
 
     def kubectl(self, *words: object) -> str:
         return run("kubectl", "--namespace", self.namespace, *words)

@@ -82,12 +82,12 @@ def traefik(cluster: Kubernetes, *flags: str) -> Iterator[str]:
         cluster.ssh(f"kill -9 {process_id}")
 
 
-def use(uri: str, authority: Path | None = None) -> StrictLoad:
+def use(uri: str, token: str, authority: Path | None = None) -> StrictLoad:
     """Wait until `uri` leads to Elanus, then write and read there by gRPC and by REST."""
     trusted = () if authority is None else ("--cacert", authority)
-    request = ("--json", "{}", f"{uri}/v2/vectordb/collections/list")
+    request = ("--oauth2-bearer", token, "--json", "{}", f"{uri}/v2/vectordb/collections/list")
     wait_until(lambda: '"code":0' in run("curl", "-sSf", "-m60", "--noproxy", "*", *trusted, *request), f"{uri} serves")
-    load = StrictLoad(uri, PAUSE_S, authority)
+    load = StrictLoad(uri, PAUSE_S, authority, token)
     load.create()
     load.by_grpc()
     load.by_rest()
@@ -103,10 +103,11 @@ def test_default_install_passes_its_test_and_keeps_its_data(cluster: Kubernetes)
         assert "wrote 100 rows" in release.test()
 
         release.kubectl("expose", "service/elanus", "--name=outside", "--type=NodePort", "--overrides", ON_NODE_PORT)
-        load = use(release.uri)
+        load = use(release.uri, token := release.read_token())
         release.helm("uninstall", "elanus", "--wait", "--cascade=foreground")
         release.install()
-        use(release.uri)
+        assert release.read_token() == token
+        use(release.uri, token)
         load.check()
         release.check_no_restarts()
 
@@ -116,15 +117,21 @@ def test_api_server_accepts_an_upgrade_of_the_previous_chart_with_all_options(
 ) -> None:
     """The pods are admitted, but match no node, so they cost the guest nothing."""
     stores = "meta=etcd://etcd:2379/elanus,store=s3://bucket/elanus,nodeSelector.exists=nowhere"
-    options = ["ingress.enabled=true,ingress.host=localhost", "networkPolicy.enabled=true"]
+    with_access = r"settings.access\.enabled=true"
+    options = ["ingress.enabled=true,ingress.host=localhost", "networkPolicy.enabled=true", with_access]
     options += [f"roles.{role}.autoscaling.enabled=true" for role in ("proxy", "query")]
     options += ["backup.enabled=true,backup.location=s3://bucket/backups", "monitoring.dashboard.enabled=true"]
     with namespace(cluster) as release:
         release.helm("install", "elanus", previous_release(tmp_path / "chart", "deploy/helm"), "--set", stores)
         wait_until(lambda: len(release.pods()) == 9, "the pods are admitted")
         with pytest.raises(CommandError, match="this release is a cluster"):
-            release.helm("upgrade", "elanus", release.chart, "--set", "logLevel=debug")
-        release.helm("upgrade", "elanus", release.chart, "--reset-then-reuse-values", "--set", ",".join(options))
+            release.helm("upgrade", "elanus", release.chart, "--set", r"settings.access\.enabled=false")
+        upgrade = ("upgrade", "elanus", release.chart, "--reset-then-reuse-values")
+        with pytest.raises(CommandError, match="an upgrade must say"):
+            release.helm(*upgrade)
+        with pytest.raises(CommandError, match="would bypass access control"):
+            release.helm(*upgrade, "--set", with_access)
+        release.helm(*upgrade, "--set", ",".join(options))
         release.kubectl("create", "job", "now", "--from=cronjob/elanus-backup")
 
         def components() -> set[str]:
@@ -157,9 +164,13 @@ def release(cluster: Kubernetes, authority: Authority) -> Iterator[Release]:
             "service": {"type": "NodePort", "nodePort": GUEST_PORTS["node_port"]},
             "ingress": {"enabled": True, "host": "localhost", "tlsSecret": "tls"},
             "backup": {"enabled": True, "location": f"s3://{BUCKET}/backups-{release.namespace}"},
-            "networkPolicy": {"enabled": True},
             # Emulation makes everything some twenty times slower.
-            "settings": {"cluster.lease_s": 60, "cluster.rollback_window_s": 0, "log.pchannel_count": 2},
+            "settings": {
+                "access.enabled": True,
+                "cluster.lease_s": 60,
+                "cluster.rollback_window_s": 0,
+                "log.pchannel_count": 2,
+            },
             "probes": {"startup": {"periodSeconds": 15}},  # Each failed probe costs the emulated kubelet an API call.
             "terminationGraceSeconds": 300,
             "drainSeconds": 30,
@@ -170,7 +181,7 @@ def release(cluster: Kubernetes, authority: Authority) -> Iterator[Release]:
 
 @pytest.fixture(scope="class")
 def load(release: Release) -> StrictLoad:
-    return use(release.uri)
+    return use(release.uri, release.read_token())
 
 
 class TestCluster:
@@ -206,7 +217,7 @@ class TestCluster:
         kind = {"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": {"name": "nginx"}}
         run("kubectl", "replace", "--force", "-f-", provided=json.dumps({**kind, "spec": {"controller": controller}}))
         with traefik(cluster, *flags) as uri:
-            load = use(uri, authority.certificate)
+            load = use(uri, release.read_token(), authority.certificate)
             load.client.drop_collection(load.name)
 
     def test_lvs(self, cluster: Kubernetes, release: Release) -> None:
@@ -219,7 +230,7 @@ class TestCluster:
             for pod in release.pods("proxy"):
                 address = release.kubectl("get", "pod", pod, "-o", "jsonpath={.status.podIP}")
                 cluster.ssh(f"ipvsadm -a {virtual} -r {address}:19530 -m")
-            load = use(f"http://127.0.0.1:{cluster.ports['lvs']}")
+            load = use(f"http://127.0.0.1:{cluster.ports['lvs']}", release.read_token())
             load.client.drop_collection(load.name)
             # The last rows are the real servers, and their third column counts connections.
             counts = f"ipvsadm -Ln --stats {virtual} | tail -2 | awk '$3 > 0' | wc -l"

@@ -13,6 +13,7 @@ from typing import IO, Any, Final
 
 import psutil  # type: ignore[import-untyped]
 
+from elanus.access.passwords import DEFAULT_ROOT_PASSWORD
 from elanus.base.platform import SYSTEM
 from tests.support.waiting import wait_until
 
@@ -33,6 +34,14 @@ def _with_defaults(flags: Sequence[str], defaults: Mapping[str, str]) -> list[st
         if flag not in flags:
             words += [flag, value]
     return words
+
+
+def name_root_password(flags: Sequence[str]) -> dict[str, str]:
+    """Return the variable with which a server that these flags give access control lets `root:Milvus` in."""
+    has_access = any(flag == "--access" or "access.enabled=" in flag for flag in flags)
+    return (
+        {"ELANUS_ROOT_PASSWORD": DEFAULT_ROOT_PASSWORD} if has_access and "--reset-root-password" not in flags else {}
+    )
 
 
 def launch(
@@ -69,7 +78,8 @@ class LocalCluster:
         self.log.parent.mkdir(parents=True, exist_ok=True)
         command = [*ELANUS, "up", "--folder", str(folder), *_with_defaults(flags, {"--port": "0", "--processes": "1"})]
         with self.log.open("wb") as log:
-            self.process = launch(command, log, start_new_session=False)  # so that Ctrl-C reaches it
+            environment = {**name_root_password(flags), **os.environ}
+            self.process = launch(command, log, environment, start_new_session=False)  # so that Ctrl-C reaches it
 
     def said(self) -> str:
         """Return the output so far."""

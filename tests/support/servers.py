@@ -19,7 +19,7 @@ import pytest
 
 from elanus.app import embedded_link
 from tests.support import forked
-from tests.support.launcher import ELANUS, LocalCluster, kill, launch, serve_words, stop
+from tests.support.launcher import ELANUS, LocalCluster, kill, launch, name_root_password, serve_words, stop
 from tests.support.platforms import IS_LINUX, SHARED_PORT_REASON
 from tests.support.services import free_port
 from tests.support.waiting import wait_until
@@ -67,6 +67,7 @@ class LocalServer:
             pytest.skip(SHARED_PORT_REASON)
         words = serve_words(directory, *flags)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
+        environment |= name_root_password(flags)
         self.process: subprocess.Popen[str] | forked.Forked
         if forked.serves(environment) and not prefix and not spawn:
             self.process = forked.Forked(words, self.said.fileno(), environment)

@@ -19,6 +19,8 @@ env: []
 secretFiles: []
 serviceAccountName: ""
 # Settings by name, as `--set NAME=VALUE` takes them; `elanus settings` lists them.
+# An install turns access.enabled on unless it is given here, and an upgrade fails unless it is. Root's first password is
+# generated into the secret RELEASE-root-password, unless `env` or `credentialsSecret` has ELANUS_ROOT_PASSWORD.
 settings:
   cluster.lease_s: "10"
 logLevel: info
@@ -118,8 +120,9 @@ gateway:
   timeout: 600s
 
 # Admits only the release's own servers to the port between processes, which asks for no credentials.
+# With access control, a cluster needs this policy, or the setting cluster.tls_certificate or cluster.network_is_private.
 networkPolicy:
-  enabled: false
+  enabled: null   # true on an install; an upgrade keeps what the release has
   clientsFrom: [] # who may reach the client port, as a NetworkPolicy's `from`; empty: everybody
   metricsFrom: [] # the same for the metrics port
 
@@ -143,8 +146,8 @@ backup:
   keepFor: 7d       # with `every`
   from: ""          # this release; on a standby, the primary's address
 
-# The backup job and `helm test`, which are clients of the release. They log in as root if `env` or `credentialsSecret`
-# has ELANUS_ROOT_PASSWORD.
+# The backup job and `helm test`, which are clients of the release. With access control, they log in with root's
+# first password.
 jobs:
   uri: ""         # the release's Service
   env: []         # ELANUS_TOKEN (USER:PASSWORD) for another user; SSL_CERT_FILE for a private certificate authority

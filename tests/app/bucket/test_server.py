@@ -271,6 +271,16 @@ def test_secured_store_is_not_taken_over_without_access_control(serve: Serve) ->
     assert read_keys(serve("--access", "false").uri) == set()
 
 
+def test_first_start_with_access_control_does_not_take_over_without_a_password(
+    serve: Serve, url: str, tmp_path: Path
+) -> None:
+    healthy = serve()
+    fill(healthy)
+    refused = elanus("serve", "--data", url, "--cache", str(tmp_path / "cache"), "--port", "0", "--access")
+    assert refused.returncode == 2 and "ELANUS_ROOT_PASSWORD" in refused.stderr
+    assert read_keys(healthy.uri) == set(range(100))
+
+
 def test_status_names_a_bucket_that_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def list_unfit() -> list[str]:
         warnings = post(server.uri, "status")["warnings"]

@@ -65,7 +65,9 @@ def test_grpc_transport_serves_nothing_but_grpc(tmp_path: Path, transport: str, 
     run_client(settings_of(tmp_path, transport=transport), check)
 
 
-def test_grpc_transport_is_guarded(tmp_path: Path) -> None:
+def test_grpc_transport_is_guarded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ELANUS_ROOT_PASSWORD", "Milvus")
+
     def check(address: str) -> None:
         with pytest.raises(MilvusException):
             MilvusClient(f"http://{address}", timeout=5).list_collections()

@@ -41,8 +41,13 @@ def test_leader_tasks_stop_before_their_stores_close(tmp_path: Path) -> None:
 @pytest.mark.skipif(os.name != "posix", reason="needs POSIX modes")
 @pytest.mark.parametrize(("existing_mode", "has_access_control"), [(None, True), (0o755, True), (0o755, False)])
 def test_new_data_directory_is_private_and_an_existing_one_keeps_its_mode(
-    existing_mode: int | None, has_access_control: bool, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    existing_mode: int | None,
+    has_access_control: bool,
+    tmp_path: Path,
+    capfd: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setenv("ELANUS_ROOT_PASSWORD", "a password")
     directory = tmp_path / "data"
     if existing_mode is not None:
         directory.mkdir()

@@ -27,8 +27,50 @@ app.kubernetes.io/component: {{ last . }}
 {{ get .Values.settings "server.tls_certificate" | empty | ternary "http" "https" }}
 {{- end }}
 
+{{/* The value of a variable of `env`, "unknown" if it comes from a secret, or empty. Takes (list ROOT NAME). */}}
+{{- define "elanus.variable" -}}
+{{- $name := last . }}
+{{- $value := "" }}
+{{- range (first .).Values.env }}
+{{- if eq .name $name }}{{ $value = hasKey . "valueFrom" | ternary "unknown" (get . "value") }}{{ end }}
+{{- end }}
+{{- $value }}
+{{- end }}
+
+{{/* A setting in lower case, from `settings` or else from `env`, or empty. Takes (list ROOT NAME). */}}
+{{- define "elanus.setting" -}}
+{{- $variable := include "elanus.variable" (list (first .) (last . | replace "." "_" | upper | print "ELANUS_")) }}
+{{- get (first .).Values.settings (last .) | toString | default $variable | lower }}
+{{- end }}
+
+{{/* "true" unless the values turn access control off. */}}
 {{- define "elanus.controlsAccess" -}}
-{{- if has (get .Values.settings "access.enabled" | toString | lower) (list "true" "1") }}true{{ end }}
+{{- if not (has (include "elanus.setting" (list . "access.enabled")) (list "false" "0")) }}true{{ end }}
+{{- end }}
+
+{{/* The name of the secret with root's generated password, or empty if the release needs none. */}}
+{{- define "elanus.rootSecret" -}}
+{{- $isNamed := or (include "elanus.variable" (list . "ELANUS_ROOT_PASSWORD")) (include "elanus.setting" (list . "access.root_password_file")) }}
+{{- if and (include "elanus.controlsAccess" .) (not $isNamed) }}{{ .Release.Name }}-root-password{{ end }}
+{{- end }}
+
+{{/*
+"true" if the release has its NetworkPolicy. An upgrade adds none unasked: policies add up, so this one would open the
+client port to the pods that the operator's own policies keep out.
+*/}}
+{{- define "elanus.hasNetworkPolicy" -}}
+{{- if kindIs "bool" .Values.networkPolicy.enabled }}
+{{- if .Values.networkPolicy.enabled }}true{{ end }}
+{{- else if not (and .Release.IsUpgrade (lookup "v1" "Service" .Release.Namespace .Release.Name)) }}true
+{{- else if lookup "networking.k8s.io/v1" "NetworkPolicy" .Release.Namespace .Release.Name }}true
+{{- end }}
+{{- end }}
+
+{{/* "true" for a cluster with access control whose values do not protect the port between its processes. */}}
+{{- define "elanus.needsPrivateNetwork" -}}
+{{- $hasCertificate := include "elanus.setting" (list . "cluster.tls_certificate") }}
+{{- $isPrivate := has (include "elanus.setting" (list . "cluster.network_is_private")) (list "true" "1" "unknown") }}
+{{- if and (include "elanus.isCluster" .) (include "elanus.controlsAccess" .) (not $hasCertificate) (not $isPrivate) }}true{{ end }}
 {{- end }}
 
 {{/* Where the release's jobs reach it. */}}

@@ -33,10 +33,13 @@ securityContext:
   allowPrivilegeEscalation: false
   capabilities:
     drop: [ALL]
-{{- with .Values.credentialsSecret }}
+{{- /* The later secret wins, so a password in `credentialsSecret` takes the place of the generated one. */}}
+{{- with list (include "elanus.rootSecret" .) .Values.credentialsSecret | compact }}
 envFrom:
+  {{- range . }}
   - secretRef:
       name: {{ . | quote }}
+  {{- end }}
 {{- end }}
 volumeMounts:
   - {name: cache, mountPath: /cache}
@@ -156,6 +159,12 @@ spec:
         {{- /* Left out at its default, so that the image may be of a release without this setting. */}}
         {{- if and (has $component (list "streaming" "query")) (ne $handoverSeconds 1800) }}
         - --set=cluster.handover_s_max={{ $handoverSeconds }}
+        {{- end }}
+        {{- if not (include "elanus.setting" (list $root "access.enabled")) }}
+        - --set=access.enabled=true
+        {{- end }}
+        {{- if and (include "elanus.needsPrivateNetwork" $root) (include "elanus.hasNetworkPolicy" $root) }}
+        - --set=cluster.network_is_private=true
         {{- end }}
         {{- range $name, $value := $values.settings }}
         {{- if and $knowsZone (eq $name "cluster.labels") }}{{ $value = print "zone=$(POD_ZONE)," $value | trimSuffix "," }}{{ end }}

@@ -1,4 +1,4 @@
-{{- if .Values.networkPolicy.enabled }}
+{{- if include "elanus.hasNetworkPolicy" . }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

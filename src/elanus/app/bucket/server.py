@@ -7,22 +7,15 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Final
 
-from elanus.access.changes import user_of
-from elanus.access.passwords import DEFAULT_ROOT_PASSWORD
-from elanus.access.policy import FIRST_POLICY, ROOT
 from elanus.app.bucket.claim import TermClaim, find_newest_term
 from elanus.app.bucket.journal import load_metadata
 from elanus.app.bucket.stores import raise_if_replaced, take_over
 from elanus.app.config.object_store_urls import open_objects
 from elanus.app.config.settings import ClusterSettings, Settings, SettingsError
 from elanus.app.distributed.process import NO_LIMIT, use_cache
-from elanus.app.server.access import (
-    check_root_password,
-    is_network_reachable,
-    is_unauthenticated,
-    read_root_password,
-)
+from elanus.app.server.access import check_root_password
 from elanus.app.server.cluster_id import settle_cluster_id
+from elanus.app.server.exposure import is_unauthenticated
 from elanus.app.server.health import bind
 from elanus.app.server.listener import open_listener
 from elanus.app.server.roles import ProcessContext, Roles
@@ -42,7 +35,6 @@ from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
 from elanus.base.runtime.interfaces import Files, Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
-from elanus.meta.access import fetch_policy
 from elanus.meta.store import MetaStore
 from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
 from elanus.nodes.protocols.spill import collect_expired
@@ -90,9 +82,11 @@ class BucketServer(SingleServer):
         host.prepare_libraries()
         bucket = await open_objects(runtime, settings.storage.data, os.environ)
         await check_not_secured(bucket, settings)
-        await _check_against_metadata(runtime, bucket, settings)
+        with suppress(UnavailableError):  # Its server is too busy for a copy. The start makes the same checks.
+            await _check_against_metadata(runtime, bucket, settings)
         stores = await take_over(runtime, bucket, host.fail, self.events)
         self._claim, self.meta = stores.claim, stores.meta
+        await check_root_password(settings, bucket, self._get_meta)
         cluster_id = await settle_cluster_id(runtime, self.meta, bucket, meta_name="the metadata in the bucket")
         limits = CacheLimits(disk_bytes_max=settings.cluster.cache_bytes_max)
         self._cache = await open_cache(runtime, stores.objects, f"{self._directory}/objects", limits, self.events)
@@ -119,6 +113,9 @@ class BucketServer(SingleServer):
         Loop(runtime, "leftovers", clean_up, LoopSchedule(CLEANUP_S), self.events).start(at_once=True)
         self._wire, self.address = await open_listener(self.roles.proxy, host, settings, node_id=NODE_ID)
         await record_secured(bucket, settings)
+
+    async def _get_meta(self) -> MetaStore:
+        return self.meta
 
     async def _clean_up(self, objects: ObjectStore) -> None:
         await self.runtime.compute.run_io(_empty_unused_caches, self.runtime.files, self._directory)
@@ -172,31 +169,13 @@ def _check_settings(settings: Settings) -> None:
 
 async def _check_against_metadata(runtime: Runtime, bucket: ObjectStore, settings: Settings) -> None:
     """Raise now what the start would raise for root's password or the number of channels. Only reads the store."""
-    needs_password = settings.access.enabled and is_network_reachable(settings.server)
-    if not needs_password and not settings.log.pchannel_count:
-        return
-    try:
-        meta = await load_metadata(runtime, bucket) if await find_newest_term(bucket) else None
-    except UnavailableError:  # Its server is too busy for a copy. The start makes the same checks.
-        return
-    if meta is not None:
+
+    async def copy_meta() -> MetaStore | None:
+        return await load_metadata(runtime, bucket) if await find_newest_term(bucket) else None
+
+    await check_root_password(settings, bucket, copy_meta)
+    if settings.log.pchannel_count and (meta := await copy_meta()) is not None:
         await resolve_channel_count(meta, settings.log.pchannel_count, is_cluster=False)
-    if needs_password:
-        await _check_future_password(meta, settings)
-
-
-async def _check_future_password(meta: MetaStore | None, settings: Settings) -> None:
-    """Check the password that root will have after the start. `meta` is None for a new store."""
-    policy, has_policy = FIRST_POLICY, False
-    if meta is not None:
-        stored = await fetch_policy(meta)
-        policy, has_policy = stored.policy, stored.stored is not None
-    password = read_root_password(settings.access)
-    if password and (settings.access.reset_root_password or not has_policy):
-        if password != DEFAULT_ROOT_PASSWORD:
-            return
-        policy = FIRST_POLICY
-    check_root_password(user_of(policy, ROOT), settings.server)
 
 
 def _lock_cache(configured: str) -> tuple[str, DirectoryLock]:

@@ -18,7 +18,8 @@ from elanus.app.distributed.member import ROLE_NAMES
 from elanus.app.distributed.process import tls_of
 from elanus.app.distributed.run import run_role
 from elanus.app.prefork.launch import process_count
-from elanus.app.server.access import is_unauthenticated
+from elanus.app.server.access import check_new_root_password
+from elanus.app.server.exposure import check_client_port, check_peer_port, is_unauthenticated
 from elanus.app.server.serve import warn_of_open_port
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.system import real_runtime
@@ -39,7 +40,9 @@ def run(args: argparse.Namespace) -> None:
     # gRPC would log every connection that a peer's crash breaks; the roles log the consequences anyway.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     if args.role == "proxy":
+        check_client_port(chosen)
         warn_of_open_port(chosen.server.host, is_guarded=not is_unauthenticated(chosen))
+    check_peer_port(chosen)
     stderr = sys.stdout if args.supervised else None
     run_role(args.role, chosen, ends_with_input=args.until_eof or args.supervised, stderr=stderr)
 
@@ -49,6 +52,10 @@ def up(args: argparse.Namespace) -> None:
     _check_system()
     chosen = flags.load(args)
     directory = Path(args.folder).absolute()
+    check_client_port(chosen)
+    check_peer_port(chosen)
+    if not chosen.cluster.meta and not (directory / supervisor.ETCD_DIRECTORY).exists():
+        check_new_root_password(chosen)  # For an existing cluster, each proxy checks the stored password.
     passed = [one for one in flags.provided_flags(args).items() if one[0] not in PER_PROCESS_FLAGS]
     passed += [("--set", f"{name}={value}") for name, value in args.assignments]
     passed += [("--config", str(Path(args.config).absolute()))] if args.config else []

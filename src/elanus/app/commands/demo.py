@@ -134,6 +134,7 @@ def serving(directory: str) -> Iterator[tuple[subprocess.Popen[str], str, float]
     """Run a server on `directory` and a free port. Yield the process, its address and its startup time in seconds."""
     begun = time.monotonic()
     command = module_command("elanus", "serve", "--data", directory, "--port", "0", "--metrics-port", "-1")
+    command += ["--host", "127.0.0.1"]  # whatever the environment says, since it has no password
     command += ["--processes", "1"]  # few rows and one client
     server = subprocess.Popen(
         command, stdout=subprocess.PIPE, encoding="utf-8", errors="replace", **SYSTEM.own_process_group

@@ -14,8 +14,8 @@ from elanus.app.commands.terminal import write_output
 from elanus.app.config.local_paths import is_bucket_url
 from elanus.app.config.settings import Settings
 from elanus.app.prefork.launch import serve_with_processes
-from elanus.app.server.access import is_unauthenticated
 from elanus.app.server.bound_server import start_bound
+from elanus.app.server.exposure import check_client_port, is_unauthenticated
 from elanus.app.server.listener import console_line
 from elanus.app.server.serve import ServerAddresses, ServerHooks, forever, run_and_exit, warn_of_open_port
 from elanus.base.platform import SYSTEM
@@ -35,6 +35,7 @@ def run_milvus(args: argparse.Namespace) -> None:
 
 
 def _run_server(chosen: Settings, greeting: str = "") -> None:
+    check_client_port(chosen)
     warn_of_open_port(chosen.server.host, is_guarded=not is_unauthenticated(chosen))
     ready = partial(_announce, chosen, greeting)
     serve_with_processes(chosen, ready)

@@ -69,7 +69,7 @@ def translate(environment: Mapping[str, str]) -> MilvusSettings:
     pairs = [*_read_file(Path(directory, "milvus.yaml")), *overrides]
     latest = {_normalize(name): (name, value) for name, value in pairs}
     if latest.get(_ROOT_PASSWORD, ("", ""))[1] == "Milvus":
-        del latest[_ROOT_PASSWORD]  # It is the default here too, and must not count as root's chosen password.
+        del latest[_ROOT_PASSWORD]  # It is only the default, and must not count as root's chosen password.
     translated = MilvusSettings({}, [])
     for key, (name, value) in latest.items():
         if key == _AUTHORIZATION:

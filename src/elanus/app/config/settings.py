@@ -84,7 +84,10 @@ class ServerSettings(Section, frozen=True, kw_only=True):
 
     host: Annotated[
         str,
-        Meta(description="Address to listen on. Any address other than loopback exposes the server to the network."),
+        Meta(
+            description="Address to listen on. Any address other than loopback needs `access.enabled`, as true or "
+            "false, or `server.tls_authority`."
+        ),
     ] = "127.0.0.1"
     port: Annotated[Port, Meta(description="Port for Milvus clients. 0 picks a free one.")] = 19530
     processes: Annotated[
@@ -175,16 +178,15 @@ class AccessSettings(Section, frozen=True, kw_only=True):
     may_be_off: Annotated[
         bool,
         Meta(
-            description="Whether a store that has been served with access control may be served without it. Setting "
-            "`access.enabled` to false explicitly, as `--access false` does, implies this."
+            description="Whether a server may run without access control beyond loopback, or on a store that has been "
+            "served with it. Setting `access.enabled` to false explicitly, as `--access false` does, implies this."
         ),
     ] = False
     root_password_file: Annotated[
         str,
         Meta(
-            description="File whose first line is the initial password of root in a new store; ELANUS_ROOT_PASSWORD "
-            "may hold it instead. Without either, the password is Milvus, which is accepted only on "
-            "loopback."
+            description="File whose first line is root's first password; ELANUS_ROOT_PASSWORD may hold it instead. The "
+            "first start with access control needs one of them. Neither changes a password that root has been given."
         ),
     ] = ""
     reset_root_password: Annotated[
@@ -501,6 +503,13 @@ class ClusterSettings(Section, frozen=True, kw_only=True):
     ] = 16 * GIB
     host: Annotated[str, Meta(description="Address on which a process listens for other nodes.")] = "127.0.0.1"
     port: Annotated[Port, Meta(description="Port for other nodes; 0 picks a free one.")] = 0
+    network_is_private: Annotated[
+        bool,
+        Meta(
+            description="Whether only the cluster's processes and its operators can reach that port, which bypasses "
+            "access control. With this, it may listen beyond loopback without `cluster.tls_certificate`."
+        ),
+    ] = False
     advertise: Annotated[
         str,
         Meta(description="Host name at which other nodes reach this process. Empty: `cluster.host`."),

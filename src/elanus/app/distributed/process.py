@@ -25,8 +25,9 @@ from elanus.app.distributed.default_cache import DefaultCache
 from elanus.app.distributed.member import ClusterProcess
 from elanus.app.distributed.start_wait import StartWait
 from elanus.app.prefork.shared_metrics import PUBLISH_INTERVAL_S, MetricsSlot
-from elanus.app.server.access import is_unauthenticated
+from elanus.app.server.access import check_root_password
 from elanus.app.server.cluster_id import check_not_standalone, settle_cluster_id, settle_log
+from elanus.app.server.exposure import is_unauthenticated
 from elanus.app.server.listener import open_listener
 from elanus.app.server.metrics import cpu_seconds, merge_pages, resident_bytes
 from elanus.app.server.process import Host
@@ -140,12 +141,17 @@ class Node:
         if self.role_name in ("proxy", "coordinator"):
             await wait("object store", partial(check_not_secured, objects, settings))
         await wait("etcd and object store", partial(check_not_standalone, self._meta, objects))
+        if self.role_name == "proxy":
+            await wait("etcd and object store", partial(check_root_password, settings, objects, self._get_meta))
         cluster_id = await wait(
             "etcd and object store",
             partial(settle_cluster_id, host.runtime, self._meta, objects, meta_name=split_login(cluster.meta)[0]),
         )
         await wait("etcd", partial(settle_log, self._meta, split_login(cluster.wal)[0]))
         return objects, cluster_id
+
+    async def _get_meta(self) -> MetaStore:
+        return self._meta
 
     async def _join(self, objects: ObjectStore, cluster_id: str, protocol: ClusterProtocol) -> None:
         """Start the role, and register it with the cluster."""

@@ -33,6 +33,7 @@ from elanus.meta.etcd_maintenance import check_version
 
 STOP_S_MAX = 20.0
 ETCD_READY_S_MAX = 30.0
+ETCD_DIRECTORY = "etcd"
 STOP_ORDER = (("proxy",), ("coordinator",), ("streaming", "query", "data"))
 NO_ETCD = (
     "a cluster needs etcd for its metadata, and none is installed: apt-get install etcd-server, or put "
@@ -222,7 +223,7 @@ async def _with_etcd(plan: Plan, stack: contextlib.AsyncExitStack, print_line: P
     program = find_etcd()
     check_version(await _version_of(program))
     plan.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    directory = plan.directory / "etcd"
+    directory = plan.directory / ETCD_DIRECTORY
     directory.mkdir(exist_ok=True)
     client, peer = _free_ports(2)
     url, peer_url = f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"

@@ -10,6 +10,7 @@ A read-only server shares the lock, copies the catalog into memory, and recovers
 from __future__ import annotations
 
 import asyncio
+import os
 from abc import ABC, abstractmethod
 from dataclasses import replace
 from functools import partial
@@ -18,11 +19,12 @@ from elanus.app.config.local_paths import local_path_fault
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.embedded_endpoint import reader_token
 from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
-from elanus.app.server.access import is_unauthenticated
+from elanus.app.server.access import check_new_root_password, check_root_password
 from elanus.app.server.bound_files import BoundFiles, StoreBinding
 from elanus.app.server.cluster_id import settle_cluster_id
-from elanus.app.server.data_directory import lock_directory, lock_for_reading
+from elanus.app.server.data_directory import META_NAME, lock_directory, lock_for_reading
 from elanus.app.server.disk_reserve import HEADROOM_BYTES, REFILL_S, DiskReserve
+from elanus.app.server.exposure import is_unauthenticated
 from elanus.app.server.high_water_marks import StoreMarks, torn_conditions
 from elanus.app.server.listener import open_listener
 from elanus.app.server.metrics import merge_pages
@@ -156,6 +158,8 @@ class Standalone(SingleServer):
         if settings.storage.read_only:
             lock = lock_for_reading(directory)
         else:
+            if not _has_store(directory):  # Taking the lock would create the directory.
+                check_new_root_password(settings)
             DiskReserve(directory).free_space()
             lock = lock_directory(directory)
         try:
@@ -179,7 +183,9 @@ class Standalone(SingleServer):
             check_listener_settings(self.runtime, self._settings)
             if self._worker_config is None:  # Otherwise the parent process has reserved it.
                 check_port_is_free(self._settings.server)
-            await check_not_secured(PosixObjectStore(self.runtime, f"{directory}/objects"), self._settings)
+            objects = PosixObjectStore(self.runtime, f"{directory}/objects")
+            await check_not_secured(objects, self._settings)
+            await check_root_password(self._settings, objects, self._copy_meta)
         if self._settings.access.enabled and not SYSTEM.is_private_directory(SYSTEM.canonical_path(directory)):
             note = "other users of this machine may be able to read the rows and password hashes; run chmod 700 on it"
             self.events.warning("directory.not_private", directory=directory, note=note)
@@ -225,6 +231,11 @@ class Standalone(SingleServer):
         await record_secured(self.objects, self._settings)
         if workers is not None:
             workers.notify(PrimaryAddress(self._store.worker_address, cluster_id, workers.directory))
+
+    async def _copy_meta(self) -> LocalMetaStore | None:
+        """Return a copy of the catalog without changing a file, or None for a new store."""
+        path = f"{self._directory}/{META_NAME}"
+        return await load_sqlite(self.runtime, path) if self.runtime.files.exists(path) else None
 
     async def _open_meta(self, path: str) -> LocalMetaStore:
         if not self._is_read_only:
@@ -301,3 +312,8 @@ class Standalone(SingleServer):
         if self._store.read_workers is not None and self._worker_transport is not None:
             await self._store.read_workers.until_left(grace_s)
             await self._worker_transport.close()
+
+
+def _has_store(directory: str) -> bool:
+    """Return whether the directory has a store, or what is left of one."""
+    return any(os.path.exists(SYSTEM.native_path(f"{directory}/{name}")) for name in (META_NAME, "objects"))

@@ -51,6 +51,7 @@ from elanus.nodes.data.memory import FREE_BYTES_TTL_S, WAIT_S_MAX, TaskMemory
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data
 from elanus.nodes.query import interim_indexes
+from elanus.testing.client import REPEATED_KEYS
 from elanus.testing.fakes.virtual_time import run as virtual
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World
@@ -526,7 +527,7 @@ async def _segments(client: Client) -> dict[int, SegmentInfo]:
 def test_manual_compaction_covers_every_segment(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create(shard_count=2)
+        await client.create(shard_count=2, properties=REPEATED_KEYS)
         assert (await _compacted(world, client))[0] == CompactReply(-1, 0)
         await client.create_partition("p")
         for turn in range(3):

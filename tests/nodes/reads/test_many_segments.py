@@ -11,7 +11,7 @@ import pytest
 
 from elanus.base.thresholds import Thresholds
 from elanus.search import locations
-from elanus.testing.client import Client, row
+from elanus.testing.client import REPEATED_KEYS, Client, row
 from elanus.testing.harness.standalone import Options, World, play
 from tests.nodes.reads.test_read_plan import NO_MERGES, outcome
 
@@ -25,7 +25,7 @@ def test_cutoff_keeps_ties_and_survives_repeated_keys(metric: str) -> None:
 
     async def scenario(world: World) -> None:
         client, execution = Client(world), world.process.streaming._execution
-        await client.create(metric=metric, properties=NO_MERGES)
+        await client.create(metric=metric, properties=NO_MERGES | REPEATED_KEYS)
         for number in range(10):
             keys = rng.sample(range(40), 8)
             await client.insert([row(key, number, vector=[key // 2, 1.0]) for key in keys])

@@ -24,6 +24,7 @@ from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.streaming import sealed_sources, shard_plan, shard_reader
 from elanus.search.plan import sources
+from elanus.testing.client import REPEATED_KEYS
 from elanus.testing.harness.standalone import Options, World
 from elanus.wire.convert import encode_data
 from tests.nodes.node_calls import FIELDS, Client, python_values, row, rows, run
@@ -176,7 +177,7 @@ class Player:
                 self.has_extra = not self.has_extra
 
     async def play(self, steps: list[Any], shard_count: int, rng: random.Random, replicas: int = 1) -> None:
-        properties = NO_MERGES | {"collection.replica.number": str(replicas)}
+        properties = NO_MERGES | REPEATED_KEYS | {"collection.replica.number": str(replicas)}
         await self.client.create(shard_count=shard_count, properties=properties)
         await self.client.insert(rows(range(6)))
         # Few shapes, so that their plans are cached when the next change comes.

@@ -30,7 +30,7 @@ from elanus.search import pending
 from elanus.search.execute import SegmentExecutor
 from elanus.search.plan import top_k
 from elanus.search.selection import Selection
-from elanus.testing.client import Client, row, rows
+from elanus.testing.client import REPEATED_KEYS, Client, row, rows
 from elanus.testing.harness.standalone import Options, World, play
 from tests.nodes.reads.test_read_plan import BOUNDED, NO_MERGES
 from tests.row_security.test_reads import IN_VECTOR, POINT, _owned
@@ -52,7 +52,7 @@ def guards(owner: Any, name: str, old: str, new: str) -> Callable[[Scenario], Sc
 
 async def create_sealed(world: World, *segments: range, **properties: str) -> Client:
     client = Client(world)
-    await client.create(properties=NO_MERGES | properties)
+    await client.create(properties=NO_MERGES | REPEATED_KEYS | properties)
     for keys in segments:
         await client.insert([row(key, key) for key in keys])
         await client.flush()

@@ -42,9 +42,8 @@ REPLACES_KEYS: Final = 10
 """From this version, every node obeys `Collection.replaces_keys`, and reads its record in format version 11."""
 SCOPES_DELETES: Final = 10
 """From this version, every node obeys `ShardRead.with_repeated_keys` and `ShardWrite.delete_partition_ids`."""
-
 CHECKS_PRINCIPALS: Final = 10
-"""Naming another principal needs `ActAsPrincipal`, and a custom privilege group may contain that privilege."""
+"""From this version, naming another principal needs `ActAsPrincipal`, and a custom privilege group may contain it."""
 
 
 class IncompatibleReleaseError(ElanusError):

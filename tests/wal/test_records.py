@@ -64,6 +64,15 @@ def test_peek_returns_the_record_without_its_rows(kind: str) -> None:
         assert peek_record(memoryview(data)) == expected
 
 
+def test_a_delete_with_a_partition_for_each_key_has_its_own_version() -> None:
+    keys, partition_ids = Column(np.array([3, 3, 4])), np.array([8, 9, 8])
+    record = WriteRecord(SHARD, 5, 1, delete_keys=keys, read_timestamp=4, delete_partition_ids=partition_ids)
+    data = encode_record(record)
+    assert repr(decode_record(data)) == repr(record)
+    assert peek_record(memoryview(data)) == WriteRecord(SHARD, 5, 1)
+    assert b"\xa7version\x0b" in data.to_pybytes()
+
+
 class HeadWithoutDefinitions(msgspec.Struct):
     """The record header as a release without DDL records reads it."""
 

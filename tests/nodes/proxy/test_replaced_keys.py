@@ -19,6 +19,7 @@ from elanus.nodes.cluster.protocol_version import REPLACES_KEYS
 from elanus.nodes.streaming.shard import Shard
 from elanus.testing.client import FIELDS, REPEATED_KEYS, TEXT_ID, Client, row, rows
 from elanus.testing.harness.standalone import Options, World, play
+from tests.backup.test_history import HOUR, now, restore
 from tests.timeline.test_import_commit import wait_for
 
 PARTITIONS = ("_default", "a", "b")
@@ -209,3 +210,21 @@ def test_a_collection_from_before_the_protocol_version_stays_as_it_is() -> None:
         assert "primary_key.unique" not in records[1].properties
 
     play(scenario)
+
+
+def test_a_restored_collection_replaces_the_rows_that_it_began_with() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(properties=HOUR)
+        await client.insert(rows(range(5), 1))
+        await client.flush()
+        await client.release()
+        restored = await restore(world, await now(world))
+        await restored.release()
+        await restored.insert(rows([1, 7], 2))
+        await restored.flush()
+        await restored.load()
+        assert (await restored.count(), await restored.count("value == 2")) == (6, 2)
+        await restored.drop()  # Its first rows are in no WAL, against which the final checks compare.
+
+    play(scenario, CODEC)

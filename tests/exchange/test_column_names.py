@@ -85,13 +85,13 @@ def test_a_value_is_in_the_field_of_its_column_or_is_reported(tmp_path: Path, se
                 assert is_own or respelled or any(report in note for note in later.notes for report in reports)
 
 
-def test_new_columns_keep_ambiguous_names_and_renamed_ones_find_their_fields(tmp_path: Path) -> None:
+def test_a_recorded_field_takes_only_its_column(tmp_path: Path) -> None:
     schema = create(plan(write_table(tmp_path / "a.csv", ["цена", "Price ($)", "Name", "name"])).proposal)
     later = plan(write_table(tmp_path / "a.csv", ["скидка", "Price (€)", "ЦЕНА", "New One", "name"]), schema)
-    expected = {"скидка": "скидка", "Price (€)": "price", "ЦЕНА": "field", "New One": "new_one", "name": "name_2"}
+    expected = {"скидка": "скидка", "Price (€)": "Price (€)", "ЦЕНА": "field", "New One": "new_one", "name": "name_2"}
     assert list_places(later) == {"id": "id", **expected}
     (warning,) = (note for note in later.notes if as_note(note).is_warning)
-    assert "Price (€) fills price, which was made for Price ($)" in warning
+    assert "Price (€) does not fill price, which was made for Price ($)" in warning
 
     exported = ["name_2", "name", "field", "price"]
     assert list_places(plan(write_table(tmp_path / "a.csv", exported), schema)) == {n: n for n in ("id", *exported)}
@@ -131,7 +131,7 @@ def test_an_ambiguous_name_finds_only_a_key_that_has_such_a_name(tmp_path: Path)
 
 def test_a_record_beats_a_derived_name(tmp_path: Path) -> None:
     schema = create(plan(write_table(tmp_path / "a.csv", ["usd", "Скидка (USD)"])).proposal)
-    assert list_places(plan(write_table(tmp_path / "a.csv", ["Скидка USD"]), schema))["Скидка USD"] == "usd_2"
+    assert list_places(plan(write_table(tmp_path / "a.csv", ["Скидка (USD)"]), schema))["Скидка (USD)"] == "usd_2"
 
 
 @pytest.mark.parametrize("column", ["Фото URL", "Url!"])
@@ -151,47 +151,25 @@ def test_only_a_collection_with_records_keeps_an_ambiguous_name_as_a_key(tmp_pat
     assert any("Størrelse → st_rrelse" in note for note in older.notes if as_note(note).is_warning)
 
 
-def test_other_brackets_find_the_same_field(tmp_path: Path) -> None:
-    schema = create(plan(write_table(tmp_path / "a.csv", ["Størrelse (cm)", "Price ($)", "Price (€)"])).proposal)
-    later = plan(write_table(tmp_path / "a.csv", ["Price €", "Størrelse [cm]", "Price $"]), schema)
-    expected = {"Price €": "price_2", "Størrelse [cm]": "st_rrelse_cm", "Price $": "price"}
-    assert list_places(later) == {"id": "id", **expected}
-
-
-@pytest.mark.parametrize(
-    ("first", "later"),
-    [
-        (["Dose 2,5 mg", "Dose 25 mg"], ["Dose (2,5 mg)", "Dose (25 mg)"]),
-        (["Доза 2,5 мг", "Доза 25 мг"], ["Доза (2,5 мг)", "Доза (25 мг)"]),
-        (["User Name", "Username"], ["User  Name:", "Username:"]),
-        (["Preis 1,5 l"], ["Preis 1.5 l", "Preis 15 l"]),
-        (["商品名称", "商品价格"], ["商品\n名称", "商品 (价格)"]),
-        (["Цена USD", "Объём 0,5 л"], ["Цена_USD", "Объём 0.5 л"]),
-        (["Цена USD", "Вес кг", "Мороз -5", "Мороз 5"], ["Цена - USD", "Вес/кг", "Мороз (-5)", "Мороз (5)"]),
-        (["Axis X", "Axis -X", "Ось X", "Ось -X"], ["Axis (X)", "Axis (-X)", "Ось_X", "Ось_-X"]),
-        (["温度-5", "温度5", "Возраст 1-5", "Возраст 1/5"], ["温度(-5)", "温度(5)", "Возраст (1-5)", "Возраст (1/5)"]),
-        (["Сбыт 2024-01", "Сбыт 02/2024", "Цена - USD"], ["Сбыт_2024_01", "Сбыт 02.2024", "Цена – USD"]),
-        (["Код 1С", "Цена руб./кг", "单价(元)/件"], ["Код-1С", "Цена_руб_кг", "单价_元_件"]),
-        (["Цена- USD", "Вес кг", "मात्रा-किलो"], ["Цена USD", "Вес_-_кг", "मात्रा किलो"]),
-    ],
-)
-def test_separators_matter_only_within_ascii_words(tmp_path: Path, first: list[str], later: list[str]) -> None:
-    created = plan(write_table(tmp_path / "a.csv", first))
-    places = list_places(plan(write_table(tmp_path / "a.csv", later), create(created.proposal)))
-    assert [places[column] for column in later[: len(first)]] == [list_places(created)[column] for column in first]
+def test_a_respelled_column_is_never_left_out(tmp_path: Path) -> None:
+    schema = create(plan(write_table(tmp_path / "a.csv", ["Size (cm)"])).proposal)
+    closed = msgspec.structs.replace(schema, fields=schema.fields[:-1])
+    with pytest.raises(ElanusError, match=r"Size \[cm\] does not fill size_cm, .* rename it"):
+        plan(write_table(tmp_path / "a.csv", ["Size [cm]"]), closed)
 
 
 @pytest.mark.parametrize(
     ("first", "later"),
     [
         (["Ось -X"], ["Ось X"]),
+        (["温度-5", "Цена USD", "Price ($)"], ["温度5", "Цена_USD", "Price $"]),
         (["Группа A"], ["Группа A-"]),
         (["Доза 1,5", "Доза 1.5"], ["Доза (1,5)", "Доза (1.5)"]),
         (["Возраст 1-5", "Возраст 1/5"], ["Возраст_1_5"]),
         (["Возраст 1 5"], ["Возраст 1-5", "Возраст 1/5"]),
     ],
 )
-def test_a_sign_or_a_shared_spelling_fills_no_field(tmp_path: Path, first: list[str], later: list[str]) -> None:
+def test_another_spelling_fills_no_recorded_field(tmp_path: Path, first: list[str], later: list[str]) -> None:
     schema = create(plan(write_table(tmp_path / "a.csv", first)).proposal)
     assert match_columns(schema, later) == {}
 
@@ -200,7 +178,7 @@ def test_another_databases_key_is_no_spelling_of_id(tmp_path: Path) -> None:
     path = tmp_path / "a.csv"
     path.write_text("ID,count\n1,10\n2,20\n", encoding="utf-8")
     schema = create(plan(path).proposal)
-    assert list(match_columns(schema, ["ID:"])) == ["ID:"]
+    assert list(match_columns(schema, ["Id"])) == ["Id"]
     assert match_columns(schema, ["_id"]) == {}
 
 
@@ -258,7 +236,7 @@ def test_a_field_that_loses_its_values_to_a_renamed_column_is_reported(tmp_path:
     schema = create(plan(write_table(tmp_path / "a.csv", ["Цена USD"])).proposal)
     later = plan(write_table(tmp_path / "a.csv", ["Стоимость USD"]), schema)
     (warning,) = (note for note in later.notes if as_note(note).is_warning)
-    assert "Стоимость USD does not fill usd, which was made for Цена USD, so a replaced row loses its value" in warning
+    assert "Стоимость USD does not fill usd, which was made for Цена USD" in warning
 
 
 def test_the_dynamic_keys_of_a_wide_table_do_not_depend_on_its_order(tmp_path: Path) -> None:

@@ -20,14 +20,16 @@ from hypothesis import strategies as st
 from elanus.exchange.errors import UnreadableError
 from elanus.exchange.exporting import export
 from elanus.exchange.readers.file_readers import TextFileOptions, open_source
-from elanus.exchange.readers.table_detection import RowFault
+from elanus.exchange.readers.table_chunks import RowFault
 from elanus.exchange.schema.inference import TextColumns, propose
 from elanus.exchange.schema.proposal import FieldProposal, Proposal, ProposalError
 from elanus.exchange.schema.proposal_toml import format_proposal, read_proposal
 from elanus.exchange.schema.survey import survey
 from elanus.exchange.tables.bulk_import import shared_directory
 from elanus.exchange.tables.coercion import fit
-from elanus.exchange.values.value_parsing import DateOrder, ParseConventions, convert, trim
+from elanus.exchange.tables.table_plan import Table, TableChoices
+from elanus.exchange.values.formulas import mask_formulas, unmask_formulas
+from elanus.exchange.values.value_parsing import ParseConventions, convert
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
 
@@ -83,10 +85,16 @@ SPELLINGS: dict[str, Rewrite] = {
 }
 
 
-def taken(*paths: Path, request: Sequence[str] = (), embed: str = "") -> tuple[Proposal, pa.Table, list[RowFault]]:
+OPTIONS = {"windows": {"encoding": "cp1252"}, "units": {"header": "1-2"}}
+
+
+def taken(
+    *paths: Path, request: Sequence[str] = (), embed: str = "", **options: Any
+) -> tuple[Proposal, pa.Table, list[RowFault]]:
     """Return the proposed schema for the files, the converted rows and the rejected rows."""
-    sources = [open_source(str(path), TextFileOptions()) for path in paths]
-    proposal = propose("films", survey(sources, lambda count: None), sources, request, TextColumns(embed))
+    sources = [open_source(str(path), TextFileOptions(**options)) for path in paths]
+    choices = TableChoices(spelling=tuple(request), texts=TextColumns(embed))
+    proposal = Table(sources, survey(sources, lambda count: None)).propose("films", choices)
     fitted = [
         fit(source.path, chunk, proposal, is_text=source.is_text, is_json=source.is_json)
         for source in sources
@@ -105,7 +113,7 @@ def save(directory: Path, content: str | bytes, name: str = "films.csv") -> Path
 @pytest.mark.extended
 @pytest.mark.parametrize("name", SPELLINGS)
 def test_csv_variants_yield_the_same_table(tmp_path: Path, name: str) -> None:
-    proposal, table, faults = taken(save(tmp_path, SPELLINGS[name](PLAIN)))
+    proposal, table, faults = taken(save(tmp_path, SPELLINGS[name](PLAIN)), **OPTIONS.get(name, {}))
     assert {field: one.type for field, one in proposal.fields.items() if field in TYPES} == TYPES
     assert set(proposal.fields) - set(TYPES) <= {"no_vector"}
     assert proposal.key[0] == "id"
@@ -309,13 +317,10 @@ def test_timestamps_round_trip(times: list[datetime], form: str) -> None:
 
 @pytest.mark.extended
 @given(st.text(max_size=20))
-def test_spreadsheet_formulas_stay_strings(text: str) -> None:
-    array = trim(pa.array([text], pa.large_string()))
-    value = array[0].as_py()
-    masked = pa.array([f"'{value}" if value and value[0] in "=+-@" else value], pa.large_string())
-    assert convert(DataType.VARCHAR, masked, ParseConventions(dates=DateOrder.DAY_FIRST)).values[
-        0
-    ].as_py() == value or (value is not None and value.startswith("'"))
+def test_masking_a_formula_is_undone_exactly(text: str) -> None:
+    masked = mask_formulas(pa.array([text], pa.large_string()))
+    assert not masked[0].as_py().startswith(tuple("=+-@")) and unmask_formulas(masked).to_pylist() == [text]
+    assert convert(DataType.VARCHAR, masked, ParseConventions()).values == masked
 
 
 def test_exported_formulas_are_escaped(tmp_path: Path) -> None:

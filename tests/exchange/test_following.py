@@ -10,6 +10,8 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from pymilvus import MilvusClient
 
@@ -135,20 +137,19 @@ def test_delete_others_leaves_exactly_the_rows_of_the_file(goods: Goods, seed: i
 
 def test_import_counts_what_it_does(goods: Goods, monkeypatch: pytest.MonkeyPatch) -> None:
     goods.load(["id,price", "1,5", "2,6", "3,7"])
-    edited = ["id,price", "3,8", "4,8", "4,9"]
+    assert "1 row repeats the key id of another, such as 4" in goods.refuse(["id,price", "3,8", "4,8", "4,9"])
+    edited = ["id,price", "3,8", "4,9"]
     assert "# the import adds 1 row, replaces 1 and leaves 2" in goods.load(edited, "--dry-run")
     with monkeypatch.context() as patch:
         patch.setattr("elanus.app.commands.terminal.ask", lambda question, _: print(question))
         output = run(goods.capsys, *(word for word in goods.words(edited) if word != "--yes"))[0]
     assert "which adds 1 row, replaces 1 and leaves 2?" in output
     output = goods.load(edited)
-    assert "1 row repeats the key id of another, such as 4" in output and COUNTS.findall(output) == [
-        ("4", "1", "1", "2")
-    ]
+    assert COUNTS.findall(output) == [("4", "1", "1", "2")]
     assert goods.stored("id", "price") == ["1,5", "2,6", "3,8", "4,9"]
     goods.client.release_collection("goods")
     output = goods.load(edited)
-    assert "3 rows are written to goods" in output and "replaces" not in output
+    assert "2 rows are written to goods" in output and "replaces" not in output
     assert "keys of goods cannot be read" in goods.refuse(edited, "--delete-others")
 
 
@@ -189,20 +190,25 @@ def test_delete_others_is_refused_where_rows_may_be_missing(goods: Goods, monkey
     assert goods.stored("id", "price") == ["1,5", "2,6"]
 
 
-@pytest.mark.parametrize("edited", [["2,7"], ["1,7", "2,7"]], ids=["another key", "one more row"])
+@pytest.mark.parametrize("edited", [[2], [1, 2]], ids=["another key", "one more row"])
 def test_a_file_that_is_edited_during_its_import_deletes_no_row(
-    goods: Goods, monkeypatch: pytest.MonkeyPatch, edited: list[str]
+    goods: Goods, monkeypatch: pytest.MonkeyPatch, edited: list[int]
 ) -> None:
     goods.load(["id,price", "1,5", "2,6"])
     write = TableImport.write
 
     def edit_first(job: TableImport, *arguments: Any) -> Any:
-        Path("goods.csv").write_text("\n".join(["id,price", *edited]))
+        Path("goods.csv").write_text("id,price\n2,8\n")
+        pq.write_table(pa.table({"id": edited, "price": [7] * len(edited)}), "goods.parquet")
         return write(job, *arguments)
 
     monkeypatch.setattr(TableImport, "write", edit_first)
-    assert "no row was deleted" in goods.refuse(["id,price", "1,7"], "--delete-others")
+    pq.write_table(pa.table({"id": [1], "price": [7]}), "goods.parquet")
+    words = ("import", "goods.parquet", "--to", goods.uri, "--yes", "--no-wait", "--delete-others")
+    assert "no row was deleted" in fails(goods.capsys, *words)
     assert goods.stored("id") == ["1", "2"]
+    goods.load(["id,price", "1,9"], "--delete-others")  # A text file is parsed once, so the checked rows are written.
+    assert goods.stored("id", "price") == ["1,9"]
 
 
 @pytest.mark.parametrize("flags", [(), ("--principal", "ann")])
@@ -214,12 +220,13 @@ def test_delete_others_is_refused_if_row_policies_may_hide_rows(goods: Goods, fl
     assert sorted(row["price"] for row in rows) == [5, 6]
 
 
-@pytest.mark.parametrize(("header", "total"), [("id,name,price", "Total,oil,"), ("name,id,price", "Total,7,")])
-def test_a_row_that_is_skipped_as_a_total_keeps_its_stored_row(goods: Goods, header: str, total: str) -> None:
-    goods.load([header, "1,1,5", total, "2,2,6"])
-    assert "replaces 1 and deletes 1" in goods.load([header, "1,1,5", total], "--delete-others")
-    assert goods.stored("id") == ["1", "Total" if header.startswith("id") else "7"]
-    assert "deletes 0" in goods.load([header, total, "1,1,5", "2,2,6"], "--delete-others")
+def test_a_row_that_looks_like_a_total_keeps_its_stored_row(goods: Goods) -> None:
+    goods.load(["name,id,price", "a,1,5", "Total,7,", "b,2,6"])
+    assert "looks like a total" in goods.refuse(["name,id,price", "a,1,5", "Total,7,"], "--delete-others")
+    assert goods.stored("id") == ["1", "2", "7"]
+    goods.client.drop_collection("goods")
+    goods.load(["id,name,price", "a,tea,5", "Total,oil,", "b,jam,6"])
+    assert "replaces 2 and deletes 1" in goods.load(["id,name,price", "a,tea,5", "Total,oil,"], "--delete-others")
 
 
 @pytest.mark.parametrize("separator", [",", "\t"])
@@ -234,7 +241,7 @@ def test_stray_quotes_delete_no_row(goods: Goods, separator: str) -> None:
     assert "delete 11 of 30 rows" in refusal and "line 4 has a quoted value with 10 lines" in refusal
     assert "look like rows" in goods.load(table(11)) and len(goods.stored("id")) == 30
     assert "deletes 10" in goods.load(table(10), "--delete-others")
-    assert "deletes 0" in goods.load([*table(0), *table(11)[3:15]], "--delete-others")
+    assert "deletes 0" in goods.load([*table(0), *(f"9{line}" for line in table(11)[3:15])], "--delete-others")
 
 
 def test_a_workbook_deletes_no_rows_on_a_guess(goods: Goods) -> None:
@@ -243,10 +250,9 @@ def test_a_workbook_deletes_no_rows_on_a_guess(goods: Goods) -> None:
         save("goods.xlsx", {name: [["id", "name"], *([key, "tea"] for key in keys)] for name, keys in sheets.items()})
         return ["import", "goods.xlsx", "--to", goods.uri, "--yes", "--no-wait", "--delete-others", *flags]
 
-    run(goods.capsys, *words(range(30), range(100, 105)))
-    run(goods.capsys, *words(range(27), range(100, 105)))
-    for current, archive in ((range(24), range(100, 105)), (range(27), range(100, 140))):
-        assert "Name the sheet with --sheet" in fails(goods.capsys, *words(current, archive))
+    run(goods.capsys, *words(range(27), range(100, 105), "--sheet", "Current"))
+    for current, archive in ((range(26), range(100, 101)), (range(27), range(100, 140))):
+        assert "Name one, as in --sheet" in fails(goods.capsys, *words(current, archive))
     assert len(goods.stored("id")) == 27
     run(goods.capsys, *words(range(5), range(100, 140), "--sheet", "Current"))
 

@@ -163,9 +163,9 @@ def test_resending_is_safe_and_ends(
 def test_errors_with_options_cross_process_borders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     body = {"fileName": "a.csv", "content": b"id;day\n1;01/02/2024\n"}
-    request = msgspec.msgpack.encode(WorkerRequest("read_file", (body, None)))
+    request = msgspec.msgpack.encode(WorkerRequest("read_file", (body, None, True)))
     reply = msgspec.msgpack.decode(worker.respond(ImportJob(tmp_path), request), type=WorkerReply)
     assert reply.refusal.endswith('Pass dates "day-first" or dates "month-first"')
     Path("a.txt").write_bytes("é\n".encode() * 20 + "é\n".encode("cp1252"))
     response = parser_process._respond(msgspec.msgpack.encode((b"a.txt", "")))
-    assert "not UTF-8" in msgspec.msgpack.decode(response)
+    assert "other lines are" in parser_process._RESPONSE.decode(response).describe()

@@ -1,4 +1,4 @@
-"""`elanus import` replaces rows with automatic keys only on proof or on request, and a failure of it loses none."""
+"""`elanus import` replaces rows with automatic keys only on request, and a failure of it loses none."""
 
 from __future__ import annotations
 
@@ -83,10 +83,10 @@ def test_keys_of_other_tables_replace_nothing(commands: Commands, client: Milvus
         assert len(texts_of(client)) == 3 * number
 
 
-@pytest.mark.parametrize("ending", ["parquet", "csv"])
-def test_export_without_proof_stops_at_a_stored_key(commands: Commands, client: MilvusClient, ending: str) -> None:
+@pytest.mark.parametrize("ending", ["parquet", "old.parquet", "csv"])
+def test_export_stops_at_a_stored_key(commands: Commands, client: MilvusClient, ending: str) -> None:
     before, path = texts_of(client), commands.export("target", ending)
-    if ending == "parquet":
+    if ending == "old.parquet":
         as_of_earlier_release(path)
     for prepare in (client.release_collection, client.load_collection):
         prepare("target")
@@ -102,24 +102,24 @@ def test_kept_key_replaces_its_row_in_any_partition(commands: Commands, client: 
     client.create_partition("target", "other")
     client.insert("target", [{"vector": [1, 1], "text": "elsewhere"}], partition_name="other")
     before, description = texts_of(client), client.describe_collection("target")
-    commands.load(commands.export("target"))
+    commands.load(commands.export("target"), "--keep-keys")
     assert texts_of(client) == before and client.describe_collection("target") == description
 
 
 def test_import_says_how_many_rows_it_replaces(commands: Commands, client: MilvusClient) -> None:
     before, path = texts_of(client), commands.export("target")
     client.delete("target", ids=[min(before)])
-    printed = commands.load(path, "--dry-run")
+    printed = commands.load(path, "--dry-run", "--keep-keys")
     assert "replaces 2 stored rows" in printed and "--new-keys" in printed
     client.release_collection("target")
     client.create_partition("target", "other")
-    assert "cannot be counted" in commands.load(path)
+    assert "cannot be counted" in commands.load(path, "--keep-keys")
     client.load_partitions("target", ["other"])
-    assert "cannot be counted" in commands.load(path)
+    assert "cannot be counted" in commands.load(path, "--keep-keys")
     client.load_collection("target")
     assert texts_of(client) == before
     pq.write_table(pq.read_table(path).drop_columns("vector"), path)
-    assert "vector" in commands.refuse(path)
+    assert "vector" in commands.refuse(path, "--keep-keys")
 
 
 @contextmanager
@@ -139,8 +139,9 @@ def test_server_without_the_option_gets_only_inserts(
     with allowing_keys(client):
         assert "no row can be replaced" in commands.load(path)
     assert texts_of(client) == before | texts_of(client, "source")
+    client.delete("target", ids=list(texts_of(client, "source")))
     assert "the keys cannot be kept" in commands.load(path)
-    assert len(texts_of(client)) == 9
+    assert len(texts_of(client)) == 6
 
 
 def test_keeping_keys_needs_the_privilege_or_the_property(tmp_path: Path, capsys: Any) -> None:
@@ -160,10 +161,11 @@ def test_keeping_keys_needs_the_privilege_or_the_property(tmp_path: Path, capsys
             with allowing_keys(root):
                 commands.load(path)
             root.grant_privilege_v2("writer", "CreateCollection", "*")
-            commands.load(path)
+            commands.load(path, "--keep-keys")
             assert texts_of(root) == before
             root.revoke_privilege_v2("writer", "CreateCollection", "*")
-            assert "may not alter" in commands.load(path)
+            assert "--new-keys" in commands.refuse(path)
+            commands.load(path, "--new-keys")
             assert len(texts_of(root)) == 6
     finally:
         server.kill()
@@ -225,7 +227,9 @@ def fail_at_each_call(
 def test_failed_table_import_loses_no_row(commands: Commands, client: MilvusClient, keys: str) -> None:
     create(client, "target", auto_id=keys != "own")
     before, properties = texts_of(client), client.describe_collection("target")["properties"]
-    words = commands.words(commands.export("target"), *["--new-keys"] * (keys == "new"))
+    words = commands.words(
+        commands.export("target"), *{"own": [], "automatic": ["--keep-keys"], "new": ["--new-keys"]}[keys]
+    )
     for _ in fail_at_each_call(words, lambda: None):
         assert texts_of(client).items() >= before.items()
         assert client.describe_collection("target")["properties"] == properties

@@ -113,6 +113,7 @@ def test_calls_store_the_given_values_or_write_nothing(client: MilvusClient, see
                 name: chance.choice(MISSING if chance.random() < 0.2 else VALUES[kind])
                 for name, kind in columns.items()
             }
+            | (dict.fromkeys({name for row in expected.values() for name in row} - {"id", "vector", *columns}))
             for key in chance.sample(range(8), 3)
         ]
         table, given = make_table(rows, call % 4) if call else make_table(rows, seed % 4)
@@ -189,7 +190,9 @@ def test_a_server_without_functions_gets_no_default_full_text_search(client: Mil
 def test_concurrent_first_calls_store_each_key_once(client: MilvusClient) -> None:
     def call(number: int) -> elanus.Imported:
         return elanus.import_table(
-            client, "rows", [{"id": key, "text": "tea", f"own_{number % 2}": 1} for key in (1, 2)]
+            client,
+            "rows",
+            [{"id": key, "text": "tea", f"own_{number % 2}": 1, f"own_{1 - number % 2}": None} for key in (1, 2)],
         )
 
     with ThreadPoolExecutor(4) as threads:

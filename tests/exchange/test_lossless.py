@@ -72,7 +72,7 @@ def test_a_column_stays_text_where_a_type_would_lose_something(tmp_path: Path, c
         (["-9223372036854775808", "9223372036854775807"], [-(2**63), 2**63 - 1], ""),
         (["yes", "NO"], [True, False], ""),
         (["1", "n/a"], [1, None], "x: line 3 has 'n/a', which is read as null"),
-        (["1,234", "5"], [1234, 5], "x: line 2 has '1,234', which is read as 1234"),
+        (["1,234", "5.5"], [1234, 5.5], ""),
     ],
 )
 def test_numbers_stay_numbers_and_guesses_are_noted(
@@ -104,7 +104,7 @@ def test_half_an_emoji_is_replaced_with_a_note(tmp_path: Path) -> None:
 
 
 def test_a_line_in_another_encoding_is_named(tmp_path: Path) -> None:
-    with pytest.raises(UnreadableError, match="line 4: this line is not UTF-8"):
+    with pytest.raises(UnreadableError, match=r"at '3,Jos.', although other lines are"):
         taken(save(tmp_path, "id,x\n1,Zoë\n2,Jürgen\n".encode() + "3,José\n".encode("cp1252")))
 
 

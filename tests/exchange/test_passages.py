@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import random
 import re
 import unicodedata
@@ -21,6 +22,7 @@ from elanus.exchange.documents.passages import Passage, split_section
 from elanus.exchange.documents.token_budget import TokenBudget, load_budget
 from elanus.exchange.documents.web_pages import convert_html
 from elanus.exchange.errors import UnreadableError
+from elanus.exchange.readers.text_encodings import UndecodableError
 from elanus.exchange.schema.proposal import MODEL
 from elanus.functions.encoders.model_files import fetch_model
 from elanus.functions.encoders.tokenizer import load_tokenizer
@@ -251,14 +253,40 @@ def test_other_ways_of_saving_give_the_same_passages(tmp_path: Path, encoding: s
         assert sentence in expected[0].text
         assert passages_of(tmp_path / name, unicodedata.normalize("NFD", text)) == expected
         for line_end in ("\n", "\r\n", "\r"):
-            assert passages_of(tmp_path / name, text.replace("\n", line_end).encode(encoding)) == expected
+            (path := tmp_path / name).write_bytes(text.replace("\n", line_end).encode(encoding))
+            is_marked = encoding in ("utf-8-sig", "utf-16", "utf-32")
+            found = read_document(path, "" if is_marked else encoding)
+            if not is_marked:
+                with pytest.raises(UndecodableError, match="--encoding"):
+                    read_document(path)
+            path.write_text(text, "utf-8")
+            assert found == read_document(path)
 
 
 @pytest.mark.parametrize("charset", ["", "us-ascii", "unknown-8bit", "iso-8859-1"])
 def test_mail_with_a_missing_or_wrong_charset(tmp_path: Path, charset: str) -> None:
     head = f"Content-Type: text/plain; charset={charset}" if charset else "X: y"
-    for encoding in ("cp1252",) if charset == "iso-8859-1" else ("cp1252", "utf-8"):
-        assert body_of(passages_of(tmp_path / "a.eml", f"{head}\n\nGrüße".encode(encoding))[0]) == "Grüße"
+    path = tmp_path / "a.eml"
+    assert body_of(passages_of(path, f"{head}\n\nGrüße".encode())[0]) == "Grüße"
+    path.write_bytes(f"{head}\n\nGrüße".encode("cp1252"))
+    is_known = charset in ("us-ascii", "iso-8859-1")
+    assert read_document(path, "" if is_known else "cp1252").sections[0].lines[-1].text == "Grüße"
+    if not is_known:
+        with pytest.raises(UndecodableError):
+            read_document(path)
+
+
+@pytest.mark.parametrize(("label", "codec", "text"), [("gb2312", "gbk", "镕喆"), ("shift_jis", "cp932", "①髙")])
+def test_a_label_stands_for_its_windows_superset(tmp_path: Path, label: str, codec: str, text: str) -> None:
+    subject = f"=?{label}?B?{base64.b64encode(text.encode(codec)).decode()}?="
+    mail = f"Subject: {subject}\nContent-Type: text/plain; charset={label}\n\n{text}"
+    assert passages_of(tmp_path / "a.eml", mail.encode(codec))[0].text == f"{text}\n\n{text}"
+    assert body_of(passages_of(tmp_path / "a.html", f'<meta charset="{label}">{text}'.encode(codec))[0]) == text
+
+
+@pytest.mark.parametrize("name", ["a.html", "a.md"])
+def test_an_exponent_stays_apart(tmp_path: Path, name: str) -> None:
+    assert body_of(passages_of(tmp_path / name, "<p>It has 10<sup>3</sup> parts.</p>")[0]) == "It has 10^3^ parts."
 
 
 def test_stated_encodings_apply_only_to_what_is_not_unicode(tmp_path: Path) -> None:

@@ -29,8 +29,9 @@ KILLED_HALFWAY = """
 import os, sys
 from elanus.app.cli import main
 from elanus.exchange import copying
-write = copying.write
-copying.write = lambda *given, partition: os._exit(9) if partition == "archive" else write(*given, partition=partition)
+write = copying.write_table
+is_archive = lambda fields: fields["partition_name"] == "archive"
+copying.write_table = lambda *given, **options: os._exit(9) if is_archive(given[3]) else write(*given, **options)
 main(sys.argv[1:])
 """
 

@@ -18,6 +18,7 @@ import elanus
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.copying import CollectionCopy
 from elanus.exchange.tables import supplied_fields
+from elanus.wire.proto.messages import messages
 from tests.exchange.test_commands import run
 from tests.support.model_servers import DIMENSION, TEI, ModelServer, direction
 from tests.support.servers import LocalServer
@@ -174,8 +175,9 @@ def test_import_of_an_export_keeps_keys_nulls_and_embeddings(
     create_empty(sites, "same")
     properties = sites.target.describe_collection("same")["properties"]
     path = export(sites, tmp_path / "rows.parquet", capsys)
-    for _ in range(2):
-        run(capsys, "import", path, "--to", sites.target_uri, "--into", "same", "--yes", "--no-wait")
+    words = ("import", path, "--to", sites.target_uri, "--into", "same", "--yes", "--no-wait")
+    for flags in ((), ("--keep-keys",)):
+        run(capsys, *words, *flags)
         assert rows_of(sites.target, "same") == exported and not sites.model.calls
     assert sites.target.query("same", "", ["count(*)"]) == [{"count(*)": 3}]
     assert sites.target.describe_collection("same")["properties"] == properties
@@ -183,7 +185,7 @@ def test_import_of_an_export_keeps_keys_nulls_and_embeddings(
     table = pq.read_table(path)
     edited = table.set_column(table.schema.get_field_index("text"), "text", pa.array(["x", "y", "z"]))
     pq.write_table(edited.replace_schema_metadata(pq.read_metadata(path).metadata), path)
-    notes, _ = run(capsys, "import", path, "--to", sites.target_uri, "--into", "same", "--yes", "--no-wait")
+    notes, _ = run(capsys, *words, "--keep-keys")
     assert "second is computed again" in notes
     assert [row["second"] for row in rows_of(sites.target, "same")] == [direction(text).tolist() for text in "xyz"]
 
@@ -224,3 +226,22 @@ def test_import_that_may_not_alter_the_collection_says_so(
     assert [row["second"] for row in rows_of(sites.target, "plain")] == [
         row["second"] for row in exported if row["text"]
     ]
+
+
+def test_copy_omits_the_key_of_a_provider(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
+    create(sites.source, "keyed")
+    add_embedding(sites, sites.source, "keyed")
+    call = MilvusServer.call
+
+    def describe_with_key(server: MilvusServer, method: str, request: bytes, **options: Any) -> bytes:
+        reply = call(server, method, request, **options)
+        if method != "DescribeCollection" or server._client is not sites.source:
+            return reply
+        described = messages().DescribeCollectionResponse.FromString(reply)
+        described.schema.functions[0].params.add(key="api_key", value="***")
+        return bytes(described.SerializeToString())
+
+    monkeypatch.setattr(MilvusServer, "call", describe_with_key)
+    copy = CollectionCopy(sites.source, sites.target, "keyed", "keyed")
+    assert copy.run(lambda _: None).target == 3 and "without the key in its api_key" in copy.notes[0]
+    assert "api_key" not in sites.target.describe_collection("keyed")["functions"][0]["params"]

@@ -155,7 +155,8 @@ def test_an_import_with_keys_can_be_repeated(
         refusal = fails(capsys, "import", path, *others, *target)
         assert reason in refusal and "elanus drop again --from" in refusal
     client.add_collection_field("again", "label", DataType.VARCHAR, max_length=9, nullable=True)
-    assert "no column for the field label" in fails(capsys, "import", path, *options, *target)
+    client.upsert("again", [{"id": 1, "label": "new"}], partial_update=True)
+    assert "values in label, for which the table has no column" in fails(capsys, "import", path, *options, *target)
     run(capsys, "import", keyless, "--words", "text", *target)
     assert "would be there twice" in fails(capsys, "import", keyless, "--words", "text", *target)
 
@@ -203,8 +204,12 @@ def test_a_sheet_is_chosen_by_name_or_number(tmp_path: Path) -> None:
     def count_rows(sheet: str) -> int:
         return survey([open_source(path, TextFileOptions(sheet=sheet))], lambda _: None).row_count
 
-    assert list(map(count_rows, ("", "small ONE", "3", "1"))) == [3, 2, 2, 1]
-    for sheet, problem in (("nope", "its sheets are Sheet, Big, Small one, 1"), ("Sheet", "is empty")):
+    assert list(map(count_rows, ("Big", "small ONE", "3", "1"))) == [3, 2, 2, 1]
+    for sheet, problem in (
+        ("", "--sheet Big"),
+        ("nope", "its sheets are Sheet, Big, Small one, 1"),
+        ("Sheet", "is empty"),
+    ):
         with pytest.raises(UnreadableError, match=problem):
             count_rows(sheet)
     with pytest.raises(UnreadableError, match="has no sheets"):

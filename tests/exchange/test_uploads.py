@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 import random
 import shutil
 import unicodedata
@@ -74,7 +73,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalServ
 
 @pytest.fixture
 def uploads(served: tuple[LocalServer, Picky], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Uploads]:
-    """As in a data directory, where a missing directory may be adopted. It spares the parser's subprocess."""
+    """As in a data directory, where a missing directory may have moved. It spares the parser's subprocess."""
     server, model = served
     monkeypatch.setattr(library, "_find_local_store", lambda _: Path(server.folder))
     monkeypatch.setattr(DocumentParser, "_parse", lambda _, path: read_document(path))
@@ -96,7 +95,11 @@ def test_no_import_changes_or_names_another_named_folder(uploads: Uploads, seed:
         names = chance.sample(["a.md", "b.md"], 1 if as_file else chance.randint(1, 2))
         files = {name: chance.choice(TEXTS[:2]) for name in names}
         moved_from = chance.choice([None, None, *owners])
-        notes = " ".join(uploads.upload(files, as_file=as_file, folder=owner, moved_from=moved_from).notes)
+        try:
+            notes = " ".join(uploads.upload(files, as_file=as_file, folder=owner, moved_from=moved_from).notes)
+        except elanus.ElanusError as error:
+            notes = error.message
+            assert "which is missing" in notes and not (owner or as_file) and uploads.rows() == rows
         if owner is not None:
             expected[owner] = (expected[owner] if as_file else {}) | files
             assert uploads.bodies(owner) == sorted(expected[owner].items())
@@ -106,17 +109,17 @@ def test_no_import_changes_or_names_another_named_folder(uploads: Uploads, seed:
 
 
 @pytest.mark.extended
-def test_only_a_directory_without_a_name_adopts_by_itself(uploads: Uploads, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_directory_without_a_name_is_refused_if_it_may_have_moved(uploads: Uploads) -> None:
     files = {"a.md": TEXTS[0]}
     uploads.upload(files)
     uploads.upload(files, folder="ann")
     assert len(uploads.rows()) == 2
-    uploads.upload(files)
-    (warning,) = (record.message for record in caplog.records if record.levelno == logging.WARNING)
-    assert "adopted: 1 passage" in warning and "`folder`" in warning and len(uploads.rows()) == 2
+    with pytest.raises(elanus.ElanusError, match=r"moved_from=.*upload1.*`folder`"):
+        uploads.upload(files | {"b.md": TEXTS[1]})
+    assert len(uploads.rows()) == 2
     uploads.upload(files, as_file=True)
     assert len(uploads.rows()) == 3
-    uploads.upload(files, as_file=True, folder="bob", moved_from="upload3")
+    uploads.upload(files, as_file=True, folder="bob", moved_from="upload1")
     assert {row["folder"] for row in uploads.rows()} == {"ann", "bob", str(uploads.home / "upload4")}
 
 

@@ -17,7 +17,7 @@ import pytest
 
 from elanus.exchange.errors import UnreadableError
 from elanus.exchange.readers.file_readers import TextFileOptions, open_sources
-from elanus.exchange.readers.table_detection import RowFault
+from elanus.exchange.readers.table_chunks import RowFault
 from elanus.exchange.schema.analyzer_choice import ANALYZERS, choose_analyzer
 from elanus.exchange.schema.inference import TextColumns, propose
 from elanus.exchange.schema.proposal import Proposal

@@ -155,6 +155,6 @@ def test_a_huge_sheet_of_an_ods_file_is_not_expanded(tmp_path: Path, is_repeated
         archive.writestr("mimetype", "application/vnd.oasis.opendocument.spreadsheet")
         archive.writestr("META-INF/manifest.xml", "<manifest:manifest/>")
         archive.writestr("content.xml", f"<office:spreadsheet>{tables}</office:spreadsheet>")
-    assert read(path)[0]["code"] == ["a", "b"]
+    assert read(path, "Goods")[0]["code"] == ["a", "b"]
     with pytest.raises(UnreadableError, match="the sheet R&D is nearly empty"):
         read(path, "R&D")

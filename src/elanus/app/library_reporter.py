@@ -19,7 +19,7 @@ _LOG: Final = logging.getLogger("elanus.import")
 _ARGUMENTS: Final = frozenset(
     {
         *("key", "words", "embed", "vectors", "model", "analyzer", "delete_others", "encoding", "sheet", "separator"),
-        *("decimal", "dates", "include", "exclude", "moved_from", "folder", "skip_rls"),
+        *("decimal", "dates", "include", "exclude", "moved_from", "folder", "skip_rls", "header", "keep_keys"),
     }
 )
 

@@ -12,7 +12,6 @@ from elanus.exchange.columns import arrow_schema, record_batch
 from elanus.exchange.exporting import export
 from elanus.exchange.reading import chosen_fields
 from elanus.model.errors import RequestError
-from elanus.model.requests import IncomingField, QueryReply
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.nodes.protocols.codec import decode
 
@@ -34,11 +33,7 @@ class ExportJob:
 
     def add_page(self, page: bytes) -> None:
         """Keep the rows of a `QueryReply`."""
-        columns = [
-            IncomingField(name=one.field.name, data_type=one.field.data_type, column=one.column)
-            for one in decode(page, QueryReply).fields
-        ]
-        self._batches.append(record_batch(self._fields, columns))
+        self._batches.append(record_batch(self._fields, worker.decode_page(page)))
 
     def finish(self, extension: str) -> bytes:
         """Return the file. Raises RequestError if it is too large for a response."""

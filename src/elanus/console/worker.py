@@ -11,6 +11,8 @@ import pyarrow as pa
 
 from elanus.base.errors import ElanusError
 from elanus.base.process.worker_pool import serve_job
+from elanus.model.requests import IncomingField, QueryReply
+from elanus.nodes.protocols.codec import decode
 from elanus.wire.console.protocol import WorkerReply, WorkerRequest
 
 
@@ -29,3 +31,9 @@ def respond(job: object, message: bytes) -> bytes:
     except (pa.ArrowException, OverflowError, UnicodeError) as error:
         reply = WorkerReply(refusal=f"a value cannot be converted: {error}")
     return msgspec.msgpack.encode(reply)
+
+
+def decode_page(page: bytes) -> list[IncomingField]:
+    """Return the columns of an encoded `QueryReply`."""
+    fields = decode(page, QueryReply).fields
+    return [IncomingField(name=one.field.name, data_type=one.field.data_type, column=one.column) for one in fields]

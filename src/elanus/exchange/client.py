@@ -23,7 +23,12 @@ from elanus.model.types import DataType
 from elanus.wire.convert.schemas import decode_schema
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import SERVICE, messages
-from elanus.wire.proto.own_options import ACCEPTS_DYNAMIC_INPUTS, ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS
+from elanus.wire.proto.own_options import (
+    ACCEPTS_DYNAMIC_INPUTS,
+    ACCEPTS_EXTRA_INPUTS,
+    APPLIES_PROMPTS,
+    KEEP_HIDDEN_KEYS,
+)
 
 ATTEMPTS_MAX: Final = 78
 PAUSE_S: Final = 0.01
@@ -135,6 +140,10 @@ class MilvusServer:
     def accepts_dynamic_inputs(self) -> bool:
         """Return whether a new BM25 function may read the dynamic field."""
         return ACCEPTS_DYNAMIC_INPUTS in self._read_server_info().reserved
+
+    def accepts_hidden_keys(self) -> bool:
+        """Return whether a write may have dynamic keys that a field hides."""
+        return KEEP_HIDDEN_KEYS in self._read_server_info().reserved
 
     def applies_prompts(self) -> bool:
         """Return whether a new function may have `apply_prompts`. Any other server ignores or refuses it."""

@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 
 from elanus.base.errors import ElanusError
 from elanus.exchange.export_origin import encode_origin, start_digests
-from elanus.exchange.values.value_parsing import FORMULA_START
+from elanus.exchange.values.formulas import mask_formulas
 from elanus.expr.operators.time_zones import to_texts
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
@@ -70,8 +70,9 @@ def _parquet(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: C
 
 
 def _lines(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: CollectionSchema, path: str) -> None:
-    """Write JSON Lines, with the keys of the dynamic field at the top level, unless a field hides them."""
+    """Write JSON Lines, with the keys of the dynamic field at the top level. Hidden ones are in `$meta`."""
     decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+    declared = {field.struct_name or field.name for field in collection.fields}
     with open(path, "wb") as file:
         for batch in batches:
             columns: dict[str, list[Any]] = {name: batch[name].to_pylist() for name in schema.names}
@@ -80,7 +81,9 @@ def _lines(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: Col
             undeclared = columns.pop(DYNAMIC_FIELD_NAME, None)
             rows = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
             for row, others in zip(rows, undeclared or (), strict=False):
-                row |= {key: value for key, value in decode(others).items() if key not in row}
+                members = decode(others)
+                hidden = {key: members.pop(key) for key in sorted(declared.intersection(members))}
+                row |= members | ({DYNAMIC_FIELD_NAME: hidden} if hidden else {})
             file.write(b"".join(msgspec.json.encode(row) + b"\n" for row in rows))
 
 
@@ -104,5 +107,5 @@ def _cells(column: pa.Array) -> pa.Array:
         texts = to_texts(np.asarray(pc.fill_null(column.cast(pa.int64()), 0)), "UTC")
         return pc.if_else(column.is_valid(), texts, pa.scalar(None, texts.type))
     if pa.types.is_large_string(kind):
-        return pc.replace_substring_regex(column, f"^({FORMULA_START})", r"'\1")
+        return mask_formulas(column)
     return column

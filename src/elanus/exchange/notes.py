@@ -45,8 +45,6 @@ class NoteKind(Enum):
     """Input is left out, stored values are lost, or a large download follows."""
     SKIPPED_TABLES = auto()
     """A warning that files which may hold rows of the table are left out."""
-    CHOSEN_SHEET = auto()
-    """A warning that the import has chosen among several sheets with values."""
     DOUBTFUL_ROWS = auto()
     """A warning that rows or their keys may be misread. It says what settles that."""
 

@@ -35,13 +35,25 @@ def single_input_embeddings(schema: CollectionSchema) -> dict[str, FunctionSchem
     return {name: function for name, function in embedding_functions(schema).items() if not function.extra_input_names}
 
 
+def may_hide_keys(columns: Mapping[str, pa.Array]) -> bool:
+    """Return False if no column has the name of a key in the column `$meta`."""
+    documents = columns.get(DYNAMIC_FIELD_NAME)
+    if documents is None or documents.type not in (pa.large_string(), pa.large_binary()):
+        return False
+    return bool(pc.any(_mention_names(documents, columns)).as_py())
+
+
+def _mention_names(documents: pa.Array, names: Collection[str]) -> pa.Array:
+    pattern = "|".join([*(f'"{re.escape(name)}"' for name in names if name.isidentifier()), r"\\u00[3-7]"])
+    return pc.fill_null(pc.match_substring_regex(documents, pattern), False)
+
+
 def without_hidden_keys(batch: pa.RecordBatch, field_names: Collection[str]) -> tuple[pa.RecordBatch, set[str]]:
-    """Remove the dynamic keys that have a field's name, and return their names too. No client shows them."""
+    """Remove the dynamic keys that have a field's name, and return their names too. Only Elanus takes them."""
     if DYNAMIC_FIELD_NAME not in batch.schema.names:
         return batch, set()
     documents = batch[DYNAMIC_FIELD_NAME]
-    pattern = "|".join([*(f'"{re.escape(name)}"' for name in field_names), r"\\u00"])
-    may_clash = pc.fill_null(pc.match_substring_regex(documents, pattern), False)
+    may_clash = _mention_names(documents, field_names)
     removed: set[str] = set()
     replacements = []
     for text in documents.filter(may_clash).to_pylist():

@@ -189,9 +189,9 @@ def _first_of(under_way: deque[tuple[_Request, Future[_Response]]]) -> tuple[_Re
         refuse(error.code, f"rows {request.start} to {request.stop - 1}: {error.message} ({written} are written)")
 
 
-def write_requests(schema: CollectionSchema, table: Any, *, upsert: bool) -> Iterator[bytes]:
+def write_requests(schema: CollectionSchema, table: Any, *, upsert: bool, options: Sequence[str]) -> Iterator[bytes]:
     """Yield the Insert or Upsert messages that `write` would send. Raises ElanusError at an invalid row."""
-    for request in _requests(schema, table, {"collection_name": schema.name}, upsert=upsert):
+    for request in _requests(schema, table, {"collection_name": schema.name}, upsert=upsert, options=options):
         if isinstance(request.data, ElanusError):
             raise request.data
         yield request.data

@@ -374,6 +374,8 @@ class InsertRequest(RowRequest, frozen=True, kw_only=True):
     """For both, see `nodes.proxy.writes.supplied_values`."""
     keeping_denied_to: str = ""
     """Set by access control to the user, if the request has one of these options without the privilege."""
+    keeps_hidden_keys: bool = False
+    """Whether a dynamic key may have a field's name, as one that was stored before the field was added."""
 
     def __post_init__(self) -> None:
         if self.operations:

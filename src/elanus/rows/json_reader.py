@@ -2,7 +2,8 @@
 
 A file is an array of objects, an object whose `rows` is such an array, or a sequence of objects as in JSON Lines. Each
 chunk is first scanned as a byte array: brackets outside strings give each byte's nesting depth, and an object runs from
-where the depth leaves zero to where it returns. Only then is each object decoded.
+where the depth leaves zero to where it returns. Only then is each object decoded. A chunk with one object on each line
+needs no scan.
 """
 
 from __future__ import annotations
@@ -57,6 +58,11 @@ def json_objects_of(
     size, count = chunk_bytes, 0
     while at < len(data):
         chunk = data[at : at + size]
+        if head is None and (decoded := _decode_lines(chunk, decode, is_last=at + size >= len(data))):
+            rows, byte_count = decoded
+            yield rows
+            at, size, count = at + byte_count, chunk_bytes, count + len(rows)
+            continue
         spans = object_spans(np.frombuffer(chunk, np.uint8), count)
         if len(spans.starts):
             yield [
@@ -76,6 +82,19 @@ def json_objects_of(
             size *= 2
     if head is not None or bytes(data[at : at + _HEAD_BYTES]).strip():
         raise WrittenValueError(f"the file ends inside row {count}, or before its array is closed")
+
+
+def _decode_lines(
+    chunk: memoryview, decode: Callable[[memoryview], dict[str, Any]], *, is_last: bool
+) -> tuple[list[dict[str, Any]], int] | None:
+    """Return the objects of a chunk's whole lines and their size in bytes, or None unless each line is one object."""
+    lines = bytes(chunk).split(b"\n")
+    rest = b"" if is_last else lines.pop()
+    try:
+        rows = [decode(memoryview(line)) for line in lines if line and not line.isspace()]
+    except ValueError, RecursionError:
+        return None
+    return (rows, len(chunk) - len(rest)) if rows else None
 
 
 def _check_end(rest: bytes, head: re.Match[bytes] | None, count: int) -> None:

@@ -37,7 +37,8 @@ def validate_request_columns(rules: RowRules, request: InsertRequest, *, is_upse
     if rules.schema.structs:
         check_lengths(rules.fields, columns, [struct.name for struct in rules.schema.structs])
     if rules.dynamic is not None and (dynamic := columns.get(rules.dynamic.name)) is not None:
-        check_dynamic_keys(dynamic.items if isinstance(dynamic, FewStrings) else dynamic.values, rules.fields)
+        documents = dynamic.items if isinstance(dynamic, FewStrings) else dynamic.values
+        check_dynamic_keys(documents, () if request.keeps_hidden_keys else rules.fields)
     return columns
 
 

@@ -25,7 +25,7 @@ from elanus.model.schema import CollectionSchema
 
 _TABLE_OPTIONS: Final = (
     *("table", "schema", "embed", "words", "metric", "skip_bad", "separator", "decimal", "dates", "shards"),
-    *("keep_keys", "sheet", "key", "delete_others"),
+    *("keep_keys", "sheet", "header", "key", "delete_others"),
 )
 _DOCUMENT_OPTIONS: Final = ("documents", "include", "exclude", "moved_from")
 _NEVER_TABLES: Final = (".pdf", ".html", ".htm", ".xhtml")

@@ -1,4 +1,4 @@
-"""Splits a document as release 0.5.0 did, where today's passages would lose a user's values or prevent an adoption.
+"""Splits a document as release 0.5.0 did, where today's passages would lose a user's values.
 
 An unchanged file is known by its digest, and is not split at all. This serves a file that was edited or moved, or that
 has no digest.
@@ -32,7 +32,7 @@ def choose_passages(
     sections = document.source_sections or document.sections
     earlier = [passage for section in sections for passage in split_section(section, budget, repeats_headers=False)]
     if has_moved and stored_bodies == _collect_bodies(earlier):
-        return earlier  # A directory is adopted only if it has the same passages.
+        return earlier
     if document.front_matter is not None:
         earlier[:0] = split_section(document.front_matter, budget)
     return max(passages, earlier, key=lambda candidate: len(_collect_bodies(candidate) & stored_bodies))

@@ -22,6 +22,7 @@ from elanus.base.process.subprocess_rpc import CompanionError, serve_requests
 from elanus.exchange.documents.extraction import check_file, read_document
 from elanus.exchange.documents.sections import Document, normalize
 from elanus.exchange.errors import UnreadableError
+from elanus.exchange.readers.text_encodings import EncodingFault, UndecodableError
 
 MEMORY_BYTES_MAX: Final = 1024 * MIB
 PARSE_S_BASE: Final = 30.0
@@ -33,7 +34,7 @@ _SAMPLE_LINE_CHARACTERS_MAX: Final = 1000
 _CACHED_LINES_MAX: Final = 100_000
 _POLL_S: Final = 0.02
 _REQUEST: Final = msgspec.msgpack.Decoder(tuple[bytes, str])
-_RESPONSE: Final = msgspec.msgpack.Decoder(Document | str)
+_RESPONSE: Final = msgspec.msgpack.Decoder(Document | EncodingFault | str)
 """A document, or why it cannot be read."""
 
 
@@ -45,7 +46,7 @@ class DocumentParser:
         self._rpc = BlockingRpcSubprocess("the document parser", f"import {__name__}; {__name__}.serve()")
         self._caller = ThreadPoolExecutor(1, "elanus-parse")
         self._process: Popen[bytes] | None = None
-        self._sampled: dict[Path, tuple[int, Document | str]] = {}
+        self._sampled: dict[Path, tuple[int, Document | EncodingFault | str]] = {}
         """What `sample_texts` has parsed, with each file's time of modification in nanoseconds."""
 
     def __enter__(self) -> Self:
@@ -60,9 +61,11 @@ class DocumentParser:
         modified_ns, outcome = self._sampled.pop(path, (0, None))
         if outcome is None or modified_ns != _modified_ns(path):
             outcome = self._parse(path)
-        if isinstance(outcome, str):
-            raise UnreadableError(outcome)
-        return outcome
+        return _unwrap(outcome)
+
+    def read_as(self, path: Path, encoding: str) -> Document:
+        """Like `read`, in another encoding."""
+        return _unwrap(self._parse(path, encoding))
 
     def sample_texts(self, paths: Sequence[Path]) -> list[str]:
         """Return lines from all over the documents. `read` does not parse those again that fit into a cache."""
@@ -71,7 +74,7 @@ class DocumentParser:
         for path in paths[:: len(paths) // SAMPLE_FILES + 1]:
             modified_ns = _modified_ns(path)
             outcome = self._parse(path)
-            sections = [] if isinstance(outcome, str) else outcome.sections
+            sections = outcome.sections if isinstance(outcome, Document) else []
             lines = [line.text for section in sections for line in section.lines]
             line_count += len(lines)
             if line_count <= _CACHED_LINES_MAX or not lines:
@@ -80,19 +83,20 @@ class DocumentParser:
             texts += [line[:_SAMPLE_LINE_CHARACTERS_MAX] for line in lines[:: len(lines) // _SAMPLE_LINES_PER_FILE + 1]]
         return texts
 
-    def _parse(self, path: Path) -> Document | str:
+    def _parse(self, path: Path, encoding: str = "") -> Document | EncodingFault | str:
         try:
             size_bytes = check_file(path)
         except UnreadableError as error:
             return error.message
         self._process = self._process or self._rpc.start().result()
-        request = msgspec.msgpack.encode((os.fsencode(path.absolute()), self._encoding))
+        request = msgspec.msgpack.encode((os.fsencode(path.absolute()), encoding or self._encoding))
         response = self._caller.submit(self._rpc.call, request)
         limit_s = min(PARSE_S_MAX, PARSE_S_BASE + PARSE_S_PER_MIB * size_bytes / MIB)
         excess = _watch(self._process, response, limit_s)
         if not excess:
             with suppress(CompanionError):
-                return _RESPONSE.decode(response.result())
+                outcome: Document | EncodingFault | str = _RESPONSE.decode(response.result())
+                return outcome
         self._stop()
         wait([response])
         return f"{excess or 'it crashes the parser'}; it may be damaged, or need splitting"
@@ -102,6 +106,12 @@ class DocumentParser:
             self._process.kill()
             with suppress(OSError), self._process:  # Leaving closes its pipes, and waits for it.
                 self._process = None
+
+
+def _unwrap(outcome: Document | EncodingFault | str) -> Document:
+    if isinstance(outcome, Document):
+        return outcome
+    raise UndecodableError(outcome) if isinstance(outcome, EncodingFault) else UnreadableError(outcome)
 
 
 def _watch(process: Popen[bytes], response: Future[bytes], limit_s: float) -> str:
@@ -134,5 +144,7 @@ def _respond(request: bytes) -> bytes:
     path, encoding = _REQUEST.decode(request)
     try:
         return msgspec.msgpack.encode(read_document(Path(os.fsdecode(path)), encoding))
+    except UndecodableError as error:
+        return msgspec.msgpack.encode(error.fault)
     except UnreadableError as error:
         return msgspec.msgpack.encode(normalize(str(error.message)))

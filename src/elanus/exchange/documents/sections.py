@@ -34,10 +34,9 @@ class Section(NamedTuple):
 
 
 class Document(NamedTuple):
-    """A file's sections. `guessed_encoding` is set if nothing said how its text is encoded."""
+    """A file's sections."""
 
     sections: list[Section]
-    guessed_encoding: str = ""
     unread_pages: tuple[int, ...] = ()
     """The pages, from 1, that have no text, or much that cannot be decoded."""
     source_sections: list[Section] | None = None

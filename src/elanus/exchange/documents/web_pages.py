@@ -22,12 +22,14 @@ _NAVIGATION: Final = (
 _CONTENT_SHARE_MIN: Final = {"main": 1 / 3, "article": 0.8}
 """Of the page's letters without its margins. A smaller element is a teaser, or only a part of the content."""
 _MARGIN: Final = "margin"
+_SUPERSCRIPT: Final = "^"
+"""Encloses an exponent, which would otherwise join its base."""
 _MARGIN_NAMES: Final = frozenset(
     {"nav", "aside", "header", "footer", "navigation", "complementary", "banner", "contentinfo"}
 )
 """Tags, and the ARIA roles that stand for them."""
 _STRUCTURE_TAGS: Final = frozenset({"table", "ul", "ol", "dl", "pre", "h1", "h2", "h3", "h4", "h5", "h6"})
-_INLINE_TAGS: Final = frozenset({"a", "b", "strong", "i", "em", "u", "span", "code", "kbd", "sub", "sup", "mark"})
+_INLINE_TAGS: Final = frozenset({"a", "b", "strong", "i", "em", "u", "span", "code", "kbd", "sub", "mark"})
 _LABEL_ATTRIBUTES: Final = frozenset({"alt", "title", "label", "caption", "description"})
 _COMPONENT_TAG: Final = re.compile(r"<[A-Z]++[a-z]")
 _LAYOUT_ATTRIBUTES: Final = frozenset({"class", "classname", "style", "id", "href", "src", "icon", "width", "height"})
@@ -64,6 +66,7 @@ def convert_html(html: str) -> str:
         preprocessing=PreprocessingOptions(enabled=False),
         exclude_selectors=list(_NAVIGATION),
         strip_tags=["a", "b", "strong", "i", "em"],
+        sup_symbol=_SUPERSCRIPT,
         skip_images=True,
         compact_tables=True,
         extract_metadata=False,
@@ -231,7 +234,9 @@ class _HtmlFragment(_HtmlSource):
         self._separate(tag)
 
     def _separate(self, tag: str) -> None:
-        if tag not in _INLINE_TAGS:
+        if tag == "sup":
+            self._texts[self.getpos()[0]].append(_SUPERSCRIPT)
+        elif tag not in _INLINE_TAGS:
             self._texts[self.getpos()[0]].append(" ")
 
     def handle_data(self, data: str) -> None:

@@ -46,12 +46,13 @@ class _Arrays(NamedTuple):
 
 
 class ArrayTable(NamedTuple):
-    """A file of arrays. `metric` is the one that the file names, if any."""
+    """A file of arrays. `metric` is the one that the file names, and `number_column` numbers its rows, if any."""
 
     batches: Callable[[], Iterator[pa.RecordBatch]]
     row_count: int
     notes: list[str]
     metric: str
+    number_column: str
 
 
 def open_arrays(path: str, first_id: int = 0) -> ArrayTable:
@@ -95,7 +96,7 @@ def open_arrays(path: str, first_id: int = 0) -> ArrayTable:
                     columns = {_ID: pa.array(np.arange(start, stop) + first_id), _VECTOR: columns[names[0]]}
                 yield pa.RecordBatch.from_pydict(columns)
 
-    return ArrayTable(batches, row_count, notes, metric)
+    return ArrayTable(batches, row_count, notes, metric, _ID if is_numbered else "")
 
 
 def _table_shape(shape: tuple[int, ...]) -> tuple[int, ...]:

@@ -1,17 +1,15 @@
-"""Reads delimited text files (CSV, TSV): detects the encoding and separator, and tracks each row's line number."""
+"""Reads delimited text files (CSV, TSV): detects the separator, and tracks each row's line number."""
 
 from __future__ import annotations
 
-import codecs
 import csv
-import gzip
 import re
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from io import StringIO, TextIOWrapper
 from itertools import islice
-from typing import Any, BinaryIO, Final, Literal, NamedTuple, cast
+from typing import Any, BinaryIO, Final, Literal, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -19,31 +17,24 @@ import numpy.typing as npt
 from elanus.base.limits import MIB
 from elanus.exchange.errors import UnreadableError
 from elanus.exchange.notes import Note, NoteKind, Option
-from elanus.exchange.readers.legacy_encodings import guess_encoding
-from elanus.exchange.readers.table_detection import EMPTY_STRING, SAMPLE_ROWS, Block
+from elanus.exchange.readers.table_chunks import EMPTY_STRING, Block
+from elanus.exchange.readers.table_detection import SAMPLE_ROWS, is_comment
+from elanus.exchange.readers.text_encodings import open_bytes
 from elanus.rows.csv_escapes import BACKSLASH_ADVICE, has_backslash_escapes
 
 VALUE_BYTES_MAX: Final = 16 * MIB
 """Size limit of a value. Without it, an unclosed quote would swallow the rest of the file."""
 BLOCK_ROWS: Final = 4096
+BLOCK_BYTES: Final = 8 * MIB
+"""A block ends soon after it has reached one of these two."""
 JOINED_LINES_MIN: Final = 10
 """A value with so many lines of the table's own shape may be rows between two stray quotes."""
 _SAMPLE_BYTES: Final = 256 * 1024
-_BLOCK_BYTES: Final = 4 * MIB
-_UTF8_SHARE_MIN: Final = 0.2
-"""If this share of the non-ASCII lines is valid UTF-8, that is no accident of another encoding."""
 _SEPARATORS: Final = ",;\t|"
-_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
+_FITTING_SHARE_MIN: Final = 0.5
 _BREAK: Final = re.compile(r"\r\n|\r|\n")
-_EXPORTED_HEADER: Final = re.compile(r'"[\w$]+"(?:,"[\w$]+")+\n', re.ASCII)
+_EXPORTED_HEADER: Final = re.compile(r'"[\w$]+"(?:,"[\w$]+")*\n', re.ASCII)
 _QUOTED: Final = re.compile(r'"[^"]*(?:""[^"]*)*"?')
-_NON_ASCII_LINE: Final = re.compile(rb"(?:^|(?<=[\r\n]))[^\r\n\x80-\xff]*[\x80-\xff][^\r\n]*")
 _HINT: Final = re.compile(r'"?sep=(.)"?\s*', re.I)
 
 
@@ -60,115 +51,86 @@ class Dialect(NamedTuple):
     """Its beginning has quotes that are escaped as by Spark."""
 
 
-def open_bytes(path: str) -> BinaryIO:
-    """Open a file for binary reading, decompressing it if it is gzipped."""
-    file = open(path, "rb")  # noqa: SIM115 - the caller closes it
-    is_packed = file.read(2) == b"\x1f\x8b"
-    file.seek(0)
-    return cast(BinaryIO, gzip.GzipFile(fileobj=file)) if is_packed else file
-
-
-def find_encoding(path: str, fallback: str = "") -> str:
-    """Detect the encoding: by the byte order mark, else UTF-8 if the whole file is valid, else `fallback` or a guess.
-
-    Raises UnreadableError if only some lines are UTF-8.
-    """
-    with open_bytes(path) as file:
-        head = file.read(_SAMPLE_BYTES)
-        for mark, encoding in _MARKS:
-            if head.startswith(mark):
-                return encoding
-        if head[:200].count(b"\0") > len(head[:200]) // 4:
-            return "utf-16-le" if head[1:2] == b"\0" else "utf-16-be"
-        decoder = codecs.getincrementaldecoder("utf-8")()
-        file.seek(0)
-        try:
-            while block := file.read(_BLOCK_BYTES):
-                decoder.decode(block)
-            decoder.decode(b"", final=True)
-            return "utf-8"
-        except UnicodeDecodeError:
-            if fallback:
-                return fallback
-            whole_lines = head[: head.rfind(b"\n") + 1] if file.tell() > len(block) else b""
-            lines = _NON_ASCII_LINE.findall(whole_lines + block)
-    utf8_count = sum(map(_is_utf8, lines))
-    if utf8_count and _UTF8_SHARE_MIN * len(lines) <= utf8_count:
-        raise UnreadableError(
-            Note(
-                f"{path}, line {_first_foreign_line(path)}: this line is not UTF-8, but other lines are. "
-                "Save the whole file in one encoding, or name its ",
-                Option("encoding"),
-            )
-        )
-    return guess_encoding(b"\n".join(lines)[:_SAMPLE_BYTES])
-
-
-def _is_utf8(line: bytes) -> bool:
-    try:
-        line.decode()
-    except UnicodeDecodeError:
-        return False
-    return True
-
-
-def _first_foreign_line(path: str) -> int:
-    with open_bytes(path) as raw, TextIOWrapper(raw, "latin-1") as file:
-        return next(number for number, line in enumerate(file, 1) if not _is_utf8(line.encode("latin-1")))
-
-
-def find_dialect(path: str, encoding: str, separator: str) -> Dialect:
-    """Detect the file's dialect, except for the options given. Raises UnreadableError if it cannot be decoded."""
-    encoding = encoding or find_encoding(path)
-    try:
-        with open_bytes(path) as raw, TextIOWrapper(raw, encoding, newline="") as file:
-            text = file.read(_SAMPLE_BYTES)
-    except (UnicodeError, LookupError) as error:
-        raise UnreadableError(
-            Note(f"{path} cannot be read as {encoding}: {error}. Specify its ", Option("encoding"))
-        ) from None
-    if encoding == "utf-8-sig" and separator in ("", ",") and _EXPORTED_HEADER.match(text):
-        return Dialect(encoding, ",", is_verbatim=True)
+def find_dialect(path: str, encoding: str, separator: str, header_line: int = 0) -> Dialect:
+    """Detect the file's dialect, unless the `separator` is given. Raises UnreadableError if that is ambiguous."""
     csv.field_size_limit(VALUE_BYTES_MAX)
-    hint = _HINT.match(text)
-    separator = separator or (hint[1] if hint else _separator_of(text))
-    has_quotes = separator != "\t" or _closes_quotes(text)
+    with _open_text(path, encoding) as file:
+        head = "".join(islice(file, max(0, header_line - 1)))
+        text = file.read(_SAMPLE_BYTES)
+    if encoding == "utf-8-sig" and separator in ("", ",") and _EXPORTED_HEADER.match(text) and not head:
+        return Dialect(encoding, ",", is_verbatim=True)
+    hint = _HINT.match(head or text)
+    separator = separator or (hint[1] if hint else _find_separator(path, text, starts_at_header=header_line > 0))
+    has_quotes = separator != "\t" or _closes_quotes(path, encoding)
     has_backslashes = has_backslash_escapes(memoryview(text.encode()), separator)
     return Dialect(encoding, separator, has_quotes, hint is not None, has_backslashes=has_backslashes)
 
 
-def _separator_of(text: str) -> str:
-    """Return the separator that splits the most rows into the same number of values, more than one."""
-    best = (0.0, 0)
-    chosen = ","
-    for separator in _SEPARATORS:
-        rows = csv.reader(StringIO(text, newline=""), delimiter=separator, skipinitialspace=True)
-        widths = Counter(len(row) for row in islice(rows, SAMPLE_ROWS) if any(row))
-        wide = [(count / widths.total(), width) for width, count in widths.items() if width > 1]
-        if wide and max(wide) > best:
-            best, chosen = max(wide), separator
-    return chosen
+def _open_text(path: str, encoding: str) -> TextIOWrapper[BinaryIO]:
+    return TextIOWrapper(open_bytes(path), encoding, newline="")
 
 
-def _closes_quotes(text: str) -> bool:
-    """Return whether the quotes in tab-separated text enclose values, as opposed to being literal."""
-    try:
-        list(csv.reader(StringIO(text[: text.rfind("\n") + 1], newline=""), delimiter="\t", strict=True))
-    except csv.Error:
-        return False
+class _Split(NamedTuple):
+    """How well a separator fits: the `share` of the rows that it splits into its most frequent `width` above 1."""
+
+    share: float
+    width: int
+    splits_first_row: bool
+
+
+def _find_separator(path: str, text: str, *, starts_at_header: bool) -> str:
+    """Return the separator that fits the most rows. A file of one column gets one that splits none."""
+    splits = {separator: _try_separator(text, separator) for separator in _SEPARATORS}
+    best = max(splits, key=lambda separator: splits[separator][:2])
+    if not splits[best].share or splits[best].splits_first_row:
+        return best
+    fits = splits[best].share >= _FITTING_SHARE_MIN
+    is_punctuation = not re.search(rf"{re.escape(best)}\S", text)
+    if fits and not (is_punctuation or starts_at_header):
+        return best
+    unused = next((separator for separator, split in splits.items() if not split.share), "")
+    if unused and (starts_at_header or (is_punctuation and not fits)):
+        return unused
+    raise UnreadableError(
+        Note(
+            f"{path}: {best!r} is in some rows, but not in the first. If it separates columns, pass ",
+            Option("separator", best),
+            ". If the file has one column, pass a character that it lacks, as in ",
+            Option("separator", unused or "^"),
+        )
+    )
+
+
+def _try_separator(text: str, separator: str) -> _Split:
+    rows = csv.reader(StringIO(text, newline=""), delimiter=separator, skipinitialspace=True)
+    widths = [len(row) for row in islice(rows, SAMPLE_ROWS) if any(row) and not (len(row) == 1 and is_comment(row))]
+    counts = Counter(width for width in widths if width > 1)
+    if not counts:
+        return _Split(0.0, 1, splits_first_row=False)
+    count, width = max((count, width) for width, count in counts.items())
+    return _Split(count / len(widths), width, splits_first_row=widths[0] > 1)
+
+
+def _closes_quotes(path: str, encoding: str) -> bool:
+    """Return whether all quotes of a tab-separated file enclose values, as opposed to being literal."""
+    with _open_text(path, encoding) as file:
+        lines = (line for line in file if '"' in line)  # No other line begins or ends a quoted value.
+        try:
+            deque(csv.reader(lines, delimiter="\t", skipinitialspace=True, strict=True), maxlen=0)
+        except csv.Error:
+            return False
     return True
 
 
-def blocks_of(path: str, dialect: Dialect) -> Iterator[Block]:
+def blocks_of(path: str, dialect: Dialect, rows_max: int = BLOCK_ROWS) -> Iterator[Block]:
     """Yield all rows with their line numbers. Raises UnreadableError, naming the line, if parsing fails."""
-    csv.field_size_limit(VALUE_BYTES_MAX)
-    with _opened(path, dialect) as reader:
-        line = 1
+    with _open_text(path, dialect.encoding) as file:
+        reader, line = _read_rows(file, dialect), 1
         try:
             if dialect.has_hint:
                 next(reader)
                 line = reader.line_num + 1
-            while rows := list(islice(reader, BLOCK_ROWS)):
+            while rows := _take_block(reader, file.buffer, rows_max):
                 yield Block(_lines(rows, line, reader.line_num), rows)
                 line = reader.line_num + 1
         except csv.Error as error:
@@ -176,18 +138,20 @@ def blocks_of(path: str, dialect: Dialect) -> Iterator[Block]:
             if dialect.has_backslashes:
                 advice = f"Its quotes are escaped with a backslash: {BACKSLASH_ADVICE}"
             raise UnreadableError(f"{path}, line {_last_line(path, dialect)}: {error}. {advice}") from None
-        except UnicodeError as error:
-            raise UnreadableError(
-                Note(f"{path}, from line {line} on: {error}. Specify its ", Option("encoding"))
-            ) from None
 
 
-@contextmanager
-def _opened(path: str, dialect: Dialect) -> Iterator[Any]:
+def _take_block(reader: Iterator[list[str]], raw: BinaryIO, rows_max: int) -> list[list[str]]:
+    rows: list[list[str]] = []
+    end_offset = raw.tell() + BLOCK_BYTES
+    while len(rows) < rows_max and raw.tell() < end_offset and (more := list(islice(reader, SAMPLE_ROWS))):
+        rows += more
+    return rows
+
+
+def _read_rows(file: Iterable[str], dialect: Dialect) -> Any:
     quoting: Literal[0, 3] = csv.QUOTE_MINIMAL if dialect.has_quotes else csv.QUOTE_NONE
-    with open_bytes(path) as raw, TextIOWrapper(raw, dialect.encoding, newline="") as file:
-        lines = _with_empty_strings_marked(file) if dialect.is_verbatim else file
-        yield csv.reader(lines, delimiter=dialect.separator, quoting=quoting, skipinitialspace=True, strict=True)
+    lines = _with_empty_strings_marked(file) if dialect.is_verbatim else file
+    return csv.reader(lines, delimiter=dialect.separator, quoting=quoting, skipinitialspace=True, strict=True)
 
 
 def _with_empty_strings_marked(lines: Iterable[str]) -> Iterator[str]:
@@ -244,7 +208,8 @@ def _count_joined_lines(cells: Sequence[str], separator: str, width: int) -> int
 def _last_line(path: str, dialect: Dialect) -> int:
     """Return the line on which the unparsable row starts."""
     line = 1
-    with _opened(path, dialect) as reader, suppress(csv.Error):
+    with _open_text(path, dialect.encoding) as file, suppress(csv.Error):
+        reader = _read_rows(file, dialect)
         for _ in reader:
             line = reader.line_num + 1
     return line

@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.exchange.readers.table_detection import TableChunk
+from elanus.exchange.readers.table_chunks import TableChunk
 from elanus.exchange.values.vector_inference import VECTOR_NAME, VECTOR_NUMBERS_MIN
 
 UNNAMED_COLUMNS_MIN: Final = 64
@@ -61,6 +61,7 @@ def _join(parts: list[pa.Array]) -> pa.Array:
     """Return lists of numbers, or texts if a part is text. A null becomes NaN, which makes its row invalid."""
     if any(pa.types.is_large_string(part.type) for part in parts):
         texts = [pc.replace_substring(pc.fill_null(part.cast(pa.large_string()), "nan"), ",", ".") for part in parts]
-        return pc.binary_join_element_wise(*texts, pa.scalar(",", pa.large_string()))
+        opening, closing, comma, nothing = pa.array(["[", "]", ",", ""], pa.large_string())
+        return pc.binary_join_element_wise(opening, pc.binary_join_element_wise(*texts, comma), closing, nothing)
     matrix = np.column_stack([part.cast(pa.float32(), safe=False).to_numpy(zero_copy_only=False) for part in parts])
     return pa.LargeListArray.from_arrays(pa.array(np.arange(len(matrix) + 1) * len(parts)), pa.array(matrix.ravel()))

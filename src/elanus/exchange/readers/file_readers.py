@@ -22,17 +22,26 @@ import pyarrow as pa
 from elanus.base.platform import SYSTEM
 from elanus.exchange.errors import UnreadableError, reporting_parser_errors
 from elanus.exchange.export_origin import ExportOrigin, read_origin
-from elanus.exchange.notes import Advice, Note, Option
+from elanus.exchange.notes import Note, Option
 from elanus.exchange.readers.array_files import ARRAY_EXTENSIONS, open_arrays
+from elanus.exchange.readers.chunk_spool import ChunkSpool
 from elanus.exchange.readers.columnar_files import read_arrow, read_parquet
-from elanus.exchange.readers.delimited import blocks_of, find_dialect, find_encoding, note_joined_lines, open_bytes
+from elanus.exchange.readers.delimited import blocks_of, find_dialect, note_joined_lines
 from elanus.exchange.readers.dimension_columns import join_dimensions
 from elanus.exchange.readers.directories import Shard, find_shards, has_shards, partition_types, survey_shards
 from elanus.exchange.readers.json_tables import batch_of, rows_of_document
 from elanus.exchange.readers.lancedb_chroma import stored_table
-from elanus.exchange.readers.table_detection import Block, Layout, TableChunk, find_layout, fit_sheet, split_chunks
+from elanus.exchange.readers.table_chunks import Block, Layout, TableChunk, split_chunks
+from elanus.exchange.readers.table_detection import SAMPLE_ROWS, HeaderLines, find_layout, parse_header
+from elanus.exchange.readers.text_encodings import (
+    UndecodableError,
+    choose_encoding,
+    open_bytes,
+    require_known_encoding,
+)
 from elanus.exchange.readers.typed_columns import normalize_batch
 from elanus.exchange.readers.workbooks import read_sheet
+from elanus.exchange.values.vector_inference import parse_plain_vectors
 from elanus.model.types import DataType
 from elanus.rows.csv_escapes import BACKSLASH_ADVICE
 from elanus.rows.from_json import WrittenValueError
@@ -44,7 +53,7 @@ _BATCH_ROWS: Final = 4096
 _HEAD_BYTES: Final = 4096
 _OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
-_SHEETS: Final = (".xlsx", ".xlsm", ".xls", ".ods")
+_SHEETS: Final = (".xlsx", ".xlsm", ".xlsb", ".xls", ".ods")
 _PARQUET: Final = (".parquet", ".pq")
 _ARROW: Final = (".arrow", ".feather", ".ipc")
 _OBJECTS: Final = (".json", ".geojson", ".jsonl", ".ndjson")
@@ -62,6 +71,11 @@ class TextFileOptions(NamedTuple):
     encoding: str = ""
     separator: str = ""
     sheet: str = ""
+    header: str = ""
+    offers_guess: bool = False
+    """Whether a person confirms the proposal, which may then rest on a guess of the encoding."""
+    are_several: bool = False
+    """Whether they apply to several files."""
 
 
 class TableSource(NamedTuple):
@@ -70,12 +84,12 @@ class TableSource(NamedTuple):
     Each call of `read` starts from the beginning. `is_text` means that all values are untyped text. `notes` lists what
     was skipped, and is complete after a full read. `is_json` means that the format distinguishes documents from
     strings, so no string is parsed as JSON. `metric` is the vectors' metric, if the file names one. `array_rows` is the
-    number of rows of a file of arrays.
+    number of rows of a file of arrays. `has_points` means that a point is decimal, unless a number says otherwise.
     """
 
     path: str
     is_text: bool
-    has_commas: bool
+    has_points: bool
     read: Callable[[], Iterator[TableChunk]]
     notes: list[str]
     is_json: bool = False
@@ -85,6 +99,11 @@ class TableSource(NamedTuple):
     """Set for a Parquet file of `elanus export`."""
     is_literal: bool = False
     """The table is in memory. Its names are never changed, and its strings never parsed."""
+    numeric_columns: frozenset[str] = frozenset()
+    """The columns of a workbook that have fractions in numeric cells, which are spelled with a point."""
+    row_number_column: str = ""
+    """The column that only numbers the rows of a matrix."""
+    guessed_encoding: str = ""
 
 
 def open_sources(
@@ -98,11 +117,13 @@ def open_sources(
     listings = [_list_shards(path, find_fields) for path in paths]
     types = partition_types([shard for shards, _ in listings for shard in shards])
     groups: list[list[TableSource]] = []
-    first_id = 0
+    choices = choices._replace(are_several=sum(len(shards) for shards, _ in listings) > 1)
+    first_id, spool = 0, ChunkSpool()
     for shards, notes in listings:
         sources = []
         for shard in shards:
-            sources.append(_with_partition(open_source(shard.path, choices, first_id), shard.partition, types))
+            source = open_source(shard.path, choices, first_id, spool)
+            sources.append(_with_partition(source, shard.partition, types))
             first_id += sources[-1].array_rows
         sources[0].notes.extend(notes)
         groups.append(sources)
@@ -151,26 +172,36 @@ def _with_partition(
     return source._replace(read=read) if partition else source
 
 
-def open_source(path: str, choices: TextFileOptions, first_id: int = 0) -> TableSource:
+def open_source(path: str, choices: TextFileOptions, first_id: int = 0, spool: ChunkSpool | None = None) -> TableSource:
     """Open a file as Parquet if it starts so, and else in the format that its extension names.
 
-    The rows of a lone matrix are numbered from `first_id`. Raises UnreadableError or OSError, also while it is read.
+    The rows of a lone matrix are numbered from `first_id`. The chunks of a text file stay in the `spool`.
+    Raises UnreadableError or OSError, also while it is read.
     """
     with reporting_parser_errors(path):
         source = _open(path, choices, first_id)
+    is_parsed = source.is_text or source.is_json
+    if choices.header and not source.is_text:
+        raise UnreadableError(Note(f"{path} names its columns itself: ", Option("header"), " is for CSV and workbooks"))
 
     def read() -> Iterator[TableChunk]:
         with reporting_parser_errors(path):
-            yield from join_dimensions(source.read(), partial(_note, source.notes))
+            chunks = join_dimensions(source.read(), partial(_note, source.notes))
+            yield from map(_with_vectors, chunks) if is_parsed else chunks
 
-    return source._replace(read=read)
+    return source._replace(read=(spool or ChunkSpool()).cache(read) if is_parsed else read)
+
+
+def _with_vectors(chunk: TableChunk) -> TableChunk:
+    parsed = {name: parse_plain_vectors(column) for name, column in chunk.columns.items()}
+    return chunk._replace(vectors={name: lists for name, lists in parsed.items() if lists is not None})
 
 
 def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
     notes: list[str] = []
-    name = path.lower().removesuffix(".gz")
-    if choices.sheet and os.path.exists(path) and not name.endswith(_SHEETS):
-        raise UnreadableError(Note(f"{path} has no sheets: ", Option("sheet"), f" is for {', '.join(_SHEETS)} files"))
+    name, header = path.lower().removesuffix(".gz"), parse_header(choices.header)
+    if choices.sheet and os.path.exists(path) and not name.endswith((*_SHEETS, ".json")):
+        raise UnreadableError(Note(f"{path} has no sheets: ", Option("sheet"), " is for workbooks and .json files"))
     if (batches := stored_table(path)) is not None:
         return _typed_source(path, batches, notes)
     if not os.path.exists(path):
@@ -184,39 +215,51 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
     if name.endswith(ARRAY_EXTENSIONS) or os.path.isdir(path):
         table = open_arrays(path, first_id)
         source = _typed_source(path, table.batches, table.notes)
-        return source._replace(metric=table.metric, array_rows=table.row_count)
+        return source._replace(metric=table.metric, array_rows=table.row_count, row_number_column=table.number_column)
     if name.endswith(_ARROW):
         return _typed_source(path, partial(read_arrow, path), notes)
+    if name.endswith(_SHEETS):
+        sheet = read_sheet(path, notes, choices.sheet, header)
+        source = _text_source(path, lambda: iter((sheet.block,)), sheet.layout, notes, has_points=False)
+        return source._replace(numeric_columns=sheet.numeric_columns)
+    encoding, is_guessed = _choose_encoding(path, choices, notes)
     if name.endswith(_OBJECTS):
         are_lines = name.endswith((".jsonl", ".ndjson"))
-        source = _typed_source(path, partial(_objects, path, are_lines, choices.encoding, notes), notes)
-        return source._replace(is_json=True)
-    if name.endswith(_SHEETS):
-        sheet, layout = fit_sheet(read_sheet(path, notes, choices.sheet))
-        return _text_source(path, lambda: iter((sheet,)), layout, notes, has_commas=True)
-    return _open_delimited(path, choices, notes)
-
-
-def _open_delimited(path: str, choices: TextFileOptions, notes: list[str]) -> TableSource:
-    dialect = find_dialect(path, choices.encoding, choices.separator)
-    if not dialect.encoding.startswith("utf-"):
-        notes.append(
-            Note(f"read as {dialect.encoding}", Advice("; if that is wrong, specify its ", Option("encoding")))
-        )
-    if dialect.has_backslashes and not dialect.has_quotes:
-        notes.append(f"its quotes are kept as text, since some follow a backslash; {BACKSLASH_ADVICE}")
-    first = next(blocks_of(path, dialect), None)
-    if first is None:
-        layout = Layout((), 0, ())
-    elif dialect.is_verbatim:
-        layout = Layout(tuple(first.rows[0]), 2, (), is_verbatim=True)
+        source = _typed_source(path, partial(_objects, path, are_lines, encoding, choices.sheet, notes), notes)
+        source = source._replace(is_json=True)
     else:
-        layout = find_layout(first)
+        source = _open_delimited(path, encoding, choices.separator, header, notes)
+    return source._replace(guessed_encoding=encoding if is_guessed else "")
+
+
+def _choose_encoding(path: str, choices: TextFileOptions, notes: list[str]) -> tuple[str, bool]:
+    """Return a text file's encoding, and whether it is a guess that the user must confirm. Raises UnreadableError."""
+    require_known_encoding(choices.encoding)
+    try:
+        with open_bytes(path) as file:
+            return choose_encoding(file, choices.encoding, spares_utf8=choices.are_several, subject=path), False
+    except UndecodableError as error:
+        if choices.encoding or not (choices.offers_guess and error.fault.guess):
+            raise
+        notes.append(error.fault.describe_offer())
+        return _choose_encoding(path, choices._replace(encoding=error.fault.guess), notes)[0], True
+
+
+def _open_delimited(
+    path: str, encoding: str, separator: str, header: HeaderLines | None, notes: list[str]
+) -> TableSource:
+    dialect = find_dialect(path, encoding, separator, 0 if header is None else header.first)
+    if not dialect.has_quotes:
+        cause = f"some follow a backslash; {BACKSLASH_ADVICE}" if dialect.has_backslashes else "some enclose no value"
+        notes.append(f"its quotes are kept as text, since {cause}")
+    if dialect.is_verbatim and header is None:
+        header = HeaderLines(1, 1)
+    layout = find_layout(path, blocks_of(path, dialect, SAMPLE_ROWS), header)._replace(is_verbatim=dialect.is_verbatim)
 
     def read_blocks() -> Iterator[Block]:
-        return note_joined_lines(blocks_of(path, dialect), dialect.separator, len(layout.names), partial(_note, notes))
+        return note_joined_lines(blocks_of(path, dialect), dialect.separator, layout.width, partial(_note, notes))
 
-    return _text_source(path, read_blocks, layout, notes, has_commas=dialect.separator == ",")
+    return _text_source(path, read_blocks, layout, notes, has_points=dialect.separator in ",\t")
 
 
 def _starts_as_parquet(path: str) -> bool:
@@ -227,13 +270,11 @@ def _starts_as_parquet(path: str) -> bool:
 
 
 def _text_source(
-    path: str, blocks: Callable[[], Iterator[Block]], layout: Layout, notes: list[str], *, has_commas: bool
+    path: str, blocks: Callable[[], Iterator[Block]], layout: Layout, notes: list[str], *, has_points: bool
 ) -> TableSource:
-    if not layout.names:
-        raise UnreadableError(f"{path}: no table was found in the file")
     notes += layout.notes
     return TableSource(
-        path, True, has_commas, lambda: split_chunks(path, blocks(), layout, partial(_note, notes)), notes
+        path, True, has_points, partial(split_chunks, path, blocks, layout, partial(_note, notes)), notes
     )
 
 
@@ -247,17 +288,20 @@ def _typed_source(path: str, batches: Callable[[], Iterator[pa.RecordBatch]], no
             yield normalize_batch(batch, first_line, partial(_note, notes))
             first_line += batch.num_rows
 
-    return TableSource(path, False, False, read, notes)
+    return TableSource(path, False, True, read, notes)
 
 
-def _objects(path: str, are_lines: bool, encoding: str, notes: list[str]) -> Iterator[pa.RecordBatch]:
-    data = _contents(path, encoding or find_encoding(path))
+def _objects(path: str, are_lines: bool, encoding: str, sheet: str, notes: list[str]) -> Iterator[pa.RecordBatch]:
+    data = _contents(path, encoding)
     is_list = bytes(data[:_HEAD_BYTES]).lstrip().startswith(b"[")
     try:
-        found = json_objects_of(data, are_lines=are_lines and not is_list, decode=partial(_object, notes))
+        is_sequence = (are_lines or bool(sheet)) and not is_list
+        found = json_objects_of(data, are_lines=is_sequence, decode=partial(_object, notes))
         first, second = next(found, []), next(found, None)
         if len(first) == 1 and second is None and not are_lines and not is_list:
-            first = rows_of_document(path, first[0], partial(_note, notes))
+            first = rows_of_document(path, first[0], sheet, partial(_note, notes))
+        elif sheet:
+            raise UnreadableError(Note(f"{path} is no object with named lists: leave out ", Option("sheet")))
         for rows in chain([first, second or []], found):
             for start in range(0, len(rows), _BATCH_ROWS):
                 yield batch_of(rows[start : start + _BATCH_ROWS])

@@ -10,21 +10,25 @@ import msgspec
 import pyarrow as pa
 
 from elanus.exchange.errors import UnreadableError
-from elanus.exchange.notes import warning
+from elanus.exchange.notes import Note, Option, warning
+from elanus.exchange.values.vector_inference import VECTOR_NAME, VECTOR_NUMBERS_MIN
 
 Row = dict[str, Any]
+UNNAMED: Final = "column_"
+"""Prefix of the generated name of an unnamed column, followed by its number."""
 _CHROMA_COLUMNS: Final = {"ids": "id", "documents": "document", "embeddings": "embedding", "uris": "uri"}
 DOCUMENTS_KEY: Final = b"elanus.documents"
 """In a batch's metadata: its large binaries are JSON documents."""
 _NAMES_SHOWN: Final = 20
 
 
-def rows_of_document(path: str, document: Row, note: Callable[[str], None]) -> list[Row]:
+def rows_of_document(path: str, document: Row, sheet: str, note: Callable[[str], None]) -> list[Row]:
     """Return the table in a file's only object, or the object as a row. What is left out is reported to `note`.
 
-    Raises UnreadableError if the object has a list for each column, and their lengths differ.
+    `sheet` names the list with the rows. Raises UnreadableError if several lists may be tables, or if the object has a
+    list for each column, and their lengths differ.
     """
-    rows, used = _find_rows(path, document)
+    rows, used = (_take_list(path, document, sheet), {sheet}) if sheet else _find_rows(path, document)
     if left_out := [name for name, value in document.items() if name not in used and value not in (None, [], {})]:
         note(warning(f"left out, because they are not part of the table: {list_names(left_out)}"))
     return rows
@@ -51,16 +55,54 @@ def _find_rows(path: str, document: Row) -> tuple[list[Row], set[str]]:
     lengths = Counter(map(len, lists.values()))
     has_only_lists = len(lists) == sum(value is not None for value in document.values())
     matrices = [name for name, value in lists.items() if any(isinstance(one, list) for one in value)]
-    for name in (*matrices, *tables):
-        if lengths[length := len(lists[name])] > 1:
-            columns = {name: value for name, value in lists.items() if len(value) == length}
-            return _transpose(columns), set(columns)
+    nested = {name: lists[name] for name in (*matrices, *tables)}
+    _refuse_splits(path, lists, [name for name, value in nested.items() if _holds_records(name, value)])
+    if lengths[length := max(map(len, nested.values()), default=0)] > 1:
+        columns = {name: value for name, value in lists.items() if len(value) == length}
+        return _transpose(columns), set(columns)
+    if any(lengths[len(value)] > 1 for value in nested.values()):  # Pairing these would leave out a longer list.
+        raise _ask_for_list(path, list(nested))
     if len(tables) == 1:
         return lists[tables[0]], set(tables)
     if lists and has_only_lists:
         _require_one_length(path, lists)
         return _transpose(lists), set(lists)
     return [document], set(document)
+
+
+def _holds_records(name: str, values: Sequence[Any]) -> bool:
+    """Return whether a list holds objects, or lists of one length that are no vectors, such as a text and a label."""
+    if not all(isinstance(one, list) for one in values):
+        return all(isinstance(one, dict) for one in values)
+    are_numbers = all(isinstance(one, int | float) for one in values[0])
+    are_vectors = are_numbers and (len(values[0]) >= VECTOR_NUMBERS_MIN or VECTOR_NAME.search(name))
+    return len(set(map(len, values))) == 1 and len(values[0]) > 1 and not are_vectors
+
+
+def _refuse_splits(path: str, lists: Mapping[str, list[Any]], records: Sequence[str]) -> None:
+    """Raise UnreadableError for several lists of `records`, unless they are unlike columns beside other columns."""
+    firsts = [lists[name][0] for name in records]
+    shapes = {frozenset(first) if isinstance(first, dict) else tuple(map(type, first)) for first in firsts}
+    are_columns = len(shapes) == len(records) < len(lists) and len(set(map(len, lists.values()))) == 1
+    if len(records) > 1 and not are_columns:
+        raise _ask_for_list(path, records)
+
+
+def _ask_for_list(path: str, names: Sequence[str]) -> UnreadableError:
+    problem = f"{path} has several lists that may be tables: {list_names(names)}. Name one, as in "
+    return UnreadableError(Note(problem, Option("sheet", names[0])))
+
+
+def _take_list(path: str, document: Row, name: str) -> list[Row]:
+    values = document.get(name)
+    if not isinstance(values, list):
+        names = list_names([key for key, value in document.items() if isinstance(value, list)])
+        raise UnreadableError(f"{path} has no list {name}; its lists are {names or 'none'}")
+    if not values or not _holds_records(name, values):
+        return _transpose({name: values})
+    if isinstance(values[0], dict):
+        return values
+    return [{f"{UNNAMED}{number}": value for number, value in enumerate(row, 1)} for row in values]
 
 
 def _is_split_frame(lists: Mapping[str, list[Any]]) -> bool:

@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 
 from elanus.exchange.errors import UnreadableError
 from elanus.exchange.readers.json_tables import DOCUMENTS_KEY
-from elanus.exchange.readers.table_detection import TableChunk
+from elanus.exchange.readers.table_chunks import TableChunk
 from elanus.exchange.values.vector_inference import VECTOR_NAME, holds_numbers
 from elanus.rows.engine_types import (
     VariantError,

@@ -6,23 +6,41 @@ import re
 import warnings
 import zipfile
 from datetime import date, datetime
-from typing import Any, Final
+from itertools import islice
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
 from elanus.exchange.errors import UnreadableError, reporting_parser_errors
-from elanus.exchange.notes import Advice, Note, NoteKind, Option
+from elanus.exchange.notes import Advice, Note, NoteKind, Option, warning
 from elanus.exchange.readers.sheet_extents import Extent, empty_sparse_ods, measure_xlsx
-from elanus.exchange.readers.table_detection import Block
+from elanus.exchange.readers.table_chunks import Block, Layout
+from elanus.exchange.readers.table_detection import SAMPLE_ROWS, HeaderLines, find_layout, is_unnamed
 
 _WITH_FORMATS: Final = (".xlsx", ".xlsm")
 _ZERO_PADDED: Final = re.compile(r"0[0 -]*0")
 """A number format such as `00000` or `000-00-0000`, without its quotes and escapes."""
 _EXACT_MAX: Final = 1 << 53
+OTHER_SHEET_SHARE_MAX: Final = 0.1
+"""A sheet with fewer than this share of the fullest one's values holds notes, unless it has that one's header."""
 
 
-def read_sheet(path: str, notes: list[str], sheet: str) -> Block:
-    """Read a sheet, by default that with the most values. Append to `notes` what was not read.
+class Sheet(NamedTuple):
+    """A sheet's rows, which all have one length, their layout, and the columns that have a `_Fraction`."""
+
+    block: Block
+    layout: Layout
+    numeric_columns: frozenset[str]
+
+
+class _Fraction(str):
+    """The text of a numeric cell, in which a point is decimal."""
+
+    __slots__ = ()
+
+
+def read_sheet(path: str, notes: list[str], sheet: str, header: HeaderLines | None) -> Sheet:
+    """Read a sheet, by default the only one with a table. Append to `notes` what was not read.
 
     `sheet` is a name, or else a number from 1. Raises UnreadableError.
     """
@@ -30,7 +48,7 @@ def read_sheet(path: str, notes: list[str], sheet: str) -> Block:
 
     try:
         book = _Workbook(path)
-        chosen = _find_sheet(path, book.names, sheet) if sheet else _choose_sheet(book, notes)
+        chosen = _find_sheet(path, book.names, sheet) if sheet else _choose_sheet(path, book)
         extent = book.measure(chosen)
         if not extent.value_count:
             filled = ", ".join(book.list_filled())
@@ -41,10 +59,15 @@ def read_sheet(path: str, notes: list[str], sheet: str) -> Block:
                 f"{extent.column_count:,}: delete the cells that are far from its table"
             )
         rows = [list(map(_cell, row)) for row in book.load(chosen).to_python(skip_empty_area=False)]
+        notes += _apply_formats(path, chosen, rows)
+        block = Block(np.arange(1, len(rows) + 1), rows)
+        layout = find_layout(path, [block], header)
+        if not sheet:
+            notes += _check_other_sheets(path, book, chosen, layout)
     except CalamineError as error:
         raise UnreadableError(f"{path}: {error}") from None
-    notes += _apply_formats(path, chosen, rows)
-    return Block(np.arange(1, len(rows) + 1), rows)
+    columns = zip(layout.names, zip(*rows[layout.first_line - 1 :], strict=True), strict=False)
+    return Sheet(block, layout, frozenset(name for name, cells in columns if _Fraction in map(type, cells)))
 
 
 class _Workbook:
@@ -90,13 +113,31 @@ class _Workbook:
         return filled
 
 
-def _choose_sheet(book: _Workbook, notes: list[str]) -> str:
-    filled = book.list_filled()
-    chosen = max(filled, key=lambda name: book.measure(name).value_count)
-    if others := ", ".join(name for name in filled if name != chosen):
-        advice = Advice("; ", Option("sheet"), " chooses another")
-        notes.append(Note(f"only the sheet {chosen} is read, not {others}", advice, kind=NoteKind.CHOSEN_SHEET))
+def _choose_sheet(path: str, book: _Workbook) -> str:
+    """Return the fullest sheet. Raises UnreadableError if another is not much emptier."""
+    counts = {name: book.measure(name).value_count for name in book.list_filled()}
+    chosen = max(counts, key=counts.__getitem__)
+    rivals = [name for name, count in counts.items() if count >= OTHER_SHEET_SHARE_MAX * counts[chosen]]
+    if len(rivals) > 1:
+        raise _ask_for_sheet(path, rivals, chosen)
     return chosen
+
+
+def _check_other_sheets(path: str, book: _Workbook, chosen: str, layout: Layout) -> list[str]:
+    """Return a note on the sheets that are left out. Raises UnreadableError if one continues the table."""
+    others = [name for name in book.list_filled() if name != chosen]
+    header = {name.casefold() for name in layout.names if not is_unnamed(name)}
+    for name in others:
+        rows = () if book.measure(name).is_sparse else islice(book.load(name).iter_rows(), SAMPLE_ROWS)
+        if header and any(header <= {_cell(value).strip().casefold() for value in row} for row in rows):
+            raise _ask_for_sheet(path, [chosen, name], chosen)
+    advice = Advice("; ", Option("sheet"), " chooses another")
+    return [warning(f"only the sheet {chosen} is read, not {', '.join(others)}", advice)] if others else []
+
+
+def _ask_for_sheet(path: str, names: list[str], fullest: str) -> UnreadableError:
+    problem = f"{path} has several sheets that may be tables: {', '.join(names)}. Name one, as in "
+    return UnreadableError(Note(problem, Option("sheet", fullest)))
 
 
 def _find_sheet(path: str, names: list[str], wanted: str) -> str:
@@ -113,8 +154,8 @@ def _cell(value: Any) -> str:
         return value
     if isinstance(value, bool):
         return "true" if value else "false"
-    if isinstance(value, float) and value.is_integer() and abs(value) <= _EXACT_MAX:
-        return str(int(value))
+    if isinstance(value, float):
+        return str(int(value)) if value.is_integer() and abs(value) <= _EXACT_MAX else _Fraction(value)
     if isinstance(value, datetime) and value.time() == datetime.min.time():
         return value.date().isoformat()
     return value.isoformat() if isinstance(value, date) else str(value)

@@ -8,7 +8,7 @@ import msgspec
 
 from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.readers.json_tables import list_names
-from elanus.exchange.schema.column_matching import find_key_candidate, has_records, match_columns
+from elanus.exchange.schema.column_matching import find_key_candidate, has_record, has_records, match_columns
 from elanus.exchange.schema.column_names import field_names, find_ambiguous
 from elanus.exchange.schema.proposal import PLACEHOLDER, FieldProposal, Proposal, ProposalError, find_free_name
 from elanus.exchange.schema.survey import SurveyResult, find_surveys
@@ -63,18 +63,19 @@ def adapt_proposal(
     keeps_names: bool = False,
     supplied: Collection[str] = (),
     columns: Sequence[str] | None = None,
+    widths: Mapping[str, int] | None = None,
 ) -> Proposal:
     """Adapt a proposal to an existing collection: its own fields, plus dynamic fields if it allows them.
 
     `columns` are the table's, in order, if the proposal was inferred from them. Without them, its names are the user's,
     and come first. With `keeps_names`, dynamic fields keep the file's column names. The `supplied` fields are taken
-    from the file although the collection generates them.
+    from the file although the collection generates them. `widths` are the usual lengths of the columns' lists.
     """
     structs = {struct.name for struct in schema.structs}
     guesses = {name: guess for name, guess in guessed.fields.items() if not guess.auto}
     if schema.field(PLACEHOLDER):
         guesses.setdefault(PLACEHOLDER, FieldProposal("FLOAT_VECTOR", dim=2))
-    matches = _match_fields(schema, guesses, columns)
+    matches = _match_fields(schema, guesses, columns, widths or {})
     keys = {} if columns is None else _name_dynamic_keys(schema, columns)
     taken = {field.name for field in schema.fields}
     fields = {}
@@ -89,7 +90,7 @@ def adapt_proposal(
                 changes = {"source": column if column != key else "", "key": False, "nullable": True}
                 fields[key] = msgspec.structs.replace(guess, undeclared=True, **changes)
         elif field.name in supplied or not (field.is_function_output or field.auto_id):
-            fields[field.name] = describe_field(field, column)
+            fields[field.name] = msgspec.structs.replace(describe_field(field, column), decimal=guess.decimal)
     return msgspec.structs.replace(
         guessed,
         collection=schema.name,
@@ -124,12 +125,16 @@ def _name_dynamic_keys(schema: CollectionSchema, columns: Sequence[str]) -> dict
     """Return each column's key. An ambiguous one keeps its own name, unless the collection has no records."""
     keys = field_names(columns)
     if has_records(schema):
-        keys |= {column: column for column in find_ambiguous(columns)}
+        taken = {column for column, key in keys.items() if has_record(schema.field(key))}
+        keys |= {column: column for column in find_ambiguous(columns) | taken}
     return keys
 
 
 def _match_fields(
-    schema: CollectionSchema, guesses: Mapping[str, FieldProposal], columns: Sequence[str] | None
+    schema: CollectionSchema,
+    guesses: Mapping[str, FieldProposal],
+    columns: Sequence[str] | None,
+    widths: Mapping[str, int],
 ) -> dict[str, FieldSchema | None]:
     """Return each guess's field. The only vector column left over goes to the only vector field left over."""
     sources = {name: guess.source or name for name, guess in guesses.items()}
@@ -139,9 +144,13 @@ def _match_fields(
     unmatched = columns or [sources[name] for name in guesses if name not in named]
     by_column = match_columns(others, unmatched, by_derived_name=columns is not None)
     matches = {name: named.get(name) or by_column.get(column) for name, column in sources.items()}
-    vectors = [name for name, guess in guesses.items() if guess.dim and not matches[name] and name != PLACEHOLDER]
+    left_over = [name for name in guesses if not matches[name] and name != PLACEHOLDER]
     unfilled = [field for field in schema.fields if not field.struct_name and field not in matches.values()]
     fields = [field for field in unfilled if field.dimension and _is_required(field)]
-    if len(vectors) == len(fields) == 1 and guesses[vectors[0]].dim == fields[0].dimension:
-        matches[vectors[0]] = fields[0]
+    if len(fields) == 1 and not has_record(fields[0]):
+        dimension = fields[0].dimension
+        vectors = [name for name in left_over if guesses[name].dim]
+        vectors = vectors or [name for name in left_over if widths.get(sources[name]) == dimension]
+        if len(vectors) == 1 and guesses[vectors[0]].dim in (0, dimension):
+            matches[vectors[0]] = fields[0]
     return matches

@@ -6,30 +6,24 @@ changed records its column in its description, which every Milvus stores, and is
 
 from __future__ import annotations
 
-import re
 import unicodedata
 import zlib
-from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
-from elanus.exchange.notes import Advice, Option, warning
+from elanus.exchange.notes import Advice, Note, Option, warning
 from elanus.exchange.readers.json_tables import list_names
 from elanus.exchange.readers.table_detection import is_unnamed
 from elanus.exchange.schema.column_names import field_names, find_ambiguous
+from elanus.exchange.schema.proposal import ProposalError
 from elanus.model.schema import CollectionSchema, FieldSchema
 
 _RECORD: Final = "Imported from the column "
 """Begins the description of a field that records its column, so it must never change."""
 KEY_DESCRIPTION: Final = "The key of an imported row"
 """Marks a collection that would record its columns, although none has needed it. It must never change."""
-_SEPARATORS: Final = re.compile(r"[\s()\[\]{},:;._]+")
-_JOINING_DASH: Final = re.compile(r"/|(?<![\s(\[{,:;_])[-–—](?=[\s_]*[^\W_])|(?<=[\s_])[-–—](?=[\s_])")
-"""A slash, a dash that ends a word before another, or one that stands alone. Any other may be a sign: `Axis -X`."""
-_OPTIONAL_SPACE: Final = re.compile(r"(?<![a-z0-9]) | (?![a-z0-9])")
-"""A space between ASCII letters or digits matters, as it does in a derived name: `2,5` is not `25`."""
 RECORDED_CHARACTERS_MAX: Final = 500
 """A longer name is recorded by its beginning and a checksum."""
 _FROM_ADVICE: Final = Advice("; `from` in ", Option("schema"), " names each field's column")
@@ -47,7 +41,8 @@ def has_records(schema: CollectionSchema) -> bool:
     return any(field.description.startswith((_RECORD, KEY_DESCRIPTION)) for field in schema.fields)
 
 
-def _has_record(field: FieldSchema | None) -> bool:
+def has_record(field: FieldSchema | None) -> bool:
+    """Return whether a field records its column."""
     return field is not None and field.description.startswith(_RECORD)
 
 
@@ -62,7 +57,7 @@ def _takes_ambiguous_name(field: FieldSchema) -> bool:
     """
     if field.description == KEY_DESCRIPTION and not field.name.startswith("field"):
         return False
-    return not _has_record(field) and not field.auto_id
+    return not has_record(field) and not field.auto_id
 
 
 def find_key_candidate(schema: CollectionSchema, columns: Sequence[str]) -> str | None:
@@ -87,7 +82,7 @@ def record_chosen_key(schema: CollectionSchema, columns: Sequence[str], choice: 
     The name of a key that records a column stands for that column, so it chooses no other.
     """
     key, candidate = schema.primary, find_key_candidate(schema, columns)
-    spellings = (candidate,) if _has_record(key) else (candidate, key.name)
+    spellings = (candidate,) if has_record(key) else (candidate, key.name)
     if candidate is None or choice not in spellings:
         return schema
     recorded = msgspec.structs.replace(key, description=record_column(candidate))
@@ -97,7 +92,11 @@ def record_chosen_key(schema: CollectionSchema, columns: Sequence[str], choice: 
 def match_columns(
     schema: CollectionSchema, columns: Sequence[str], *, by_record: bool = True, by_derived_name: bool = True
 ) -> dict[str, FieldSchema]:
-    """Return the field of each column that has one. No two get the same. `by_record` lets a record beat a name."""
+    """Return the field of each column that has one. No two get the same.
+
+    A field with a record takes only that column, in any letter case and Unicode form, or the one of its own name.
+    Without `by_record`, the names are those that the user has given to fields.
+    """
     free = {field.name: field for field in schema.fields if not (field.is_dynamic or field.struct_name)}
     matches: dict[str, FieldSchema] = {}
 
@@ -106,15 +105,6 @@ def match_columns(
         for column in columns:
             if column not in matches and (field := by_spelling.pop(spell_column(column), None)):
                 matches[column] = free.pop(field.name)
-
-    def match_unique(fold: Callable[[str], str]) -> None:
-        """Match by the records, unless two columns or two fields would have the same spelling."""
-        # `_id` is the key of another database, and no spelling of `ID`.
-        spellings = {one: fold(record_column(one)) for one in columns if one not in matches and one != "_id"}
-        column_counts = Counter(spellings.values())
-        field_counts = Counter(fold(field.description) for field in free.values())
-        unique = {one: text for one, text in spellings.items() if column_counts[text] == field_counts[text] == 1}
-        match(unique.get, lambda field: fold(field.description))
 
     derived = field_names(columns)
     takers = {field.name.lower() for field in schema.fields if _takes_ambiguous_name(field)}
@@ -125,25 +115,16 @@ def match_columns(
         match(record_column, lambda field: field.description)
     match(lambda column: column, lambda field: field.name)
     match(lambda column: _fold(record_column(column)), lambda field: _fold(field.description))
+    free = {name: field for name, field in free.items() if not (by_record and has_record(field))}
     match(lambda column: column.strip().lower(), lambda field: field.name.lower())
-    match_unique(_fold_separators)
-    match_unique(_fold_dashes)
     if by_derived_name:
         match(lambda column: derived.get(column, "").lower(), lambda field: field.name.lower())
     return matches
 
 
-def _fold_separators(text: str) -> str:
-    return _OPTIONAL_SPACE.sub("", _SEPARATORS.sub(" ", _fold(text)))
-
-
-def _fold_dashes(text: str) -> str:
-    return _fold_separators(_JOINING_DASH.sub(" ", _fold(text)))
-
-
 def _are_own_names(schema: CollectionSchema, columns: Collection[str]) -> bool:
     """Return whether the columns are named after the fields, as in an export, and not as in the first table."""
-    recorded = [field for field in schema.fields if _has_record(field)]
+    recorded = [field for field in schema.fields if has_record(field)]
     foreign = {record_column(column) for column in columns if schema.field(column) is None}
     return all(field.name in columns and field.description not in foreign for field in recorded)
 
@@ -155,28 +136,33 @@ def _fold(text: str) -> str:
 def describe_matches(
     schema: CollectionSchema, names: Mapping[str, str], columns: Sequence[str], *, is_declared: bool
 ) -> list[str]:
-    """Return notes on the columns that may not be those of their fields. `names` has each one's field or key."""
+    """Return notes on the columns that may not be those of their fields. `names` has each one's field or key.
+
+    Raises ProposalError if a column would be left out, although it may be another spelling of a field's.
+    """
     matches = {column: field for column, name in names.items() if (field := schema.field(name))}
     notes: list[str] = []
     renamed = []
     for column, field in matches.items():
-        if not _has_record(field):
+        if not has_record(field):
             if _fold(column) != _fold(field.name):
                 renamed.append(column)
         elif _fold(field.description) != _fold(record_column(column)):
-            note = f"the column {column} fills {field.name}, which was made for {_read_record(field)}"
-            notes.append(note if column == field.name or is_declared else warning(note, _FROM_ADVICE))
+            notes.append(f"the column {column} fills {field.name}, which was made for {_read_record(field)}")
     if is_declared:
         return notes
     for name, column in _find_withheld(schema, columns, matches).items():
-        if (unfilled := schema.field(name)) and _has_record(unfilled):
+        if (unfilled := schema.field(name)) and has_record(unfilled):
             note = f"the column {column} does not fill {name}, which was made for {_read_record(unfilled)}"
-            notes.append(warning(f"{note}, so a replaced row loses its value", _FROM_ADVICE))
+            if column not in names and (unfilled.nullable or unfilled.default is not None):  # Else it is required.
+                advice = "rename it if it is that column, and else remove it"
+                raise ProposalError(Note(f"{note}, and no other field takes it: {advice}", _FROM_ADVICE))
+            notes.append(warning(note, _FROM_ADVICE))
 
     def list_pairs(chosen: Collection[str]) -> str:
         return ", ".join(f"{column} → {name}" for column, name in names.items() if column in chosen)
 
-    unrecorded = {column for column in find_ambiguous(columns) & names.keys() if not _has_record(matches.get(column))}
+    unrecorded = {column for column in find_ambiguous(columns) & names.keys() if not has_record(matches.get(column))}
     if any(_fold(names[column]) != _fold(column) for column in unrecorded):
         doubt = f"{schema.name} does not record these columns, so check the pairs, which depend on their order"
         notes.append(warning(f"{doubt}: {list_pairs(unrecorded)}", _FROM_ADVICE))

@@ -6,8 +6,6 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
-import pyarrow as pa
-import pyarrow.compute as pc
 
 from elanus.base.limits import FIELD_COUNT_MAX
 from elanus.exchange.notes import Advice, Note, Option
@@ -22,6 +20,7 @@ from elanus.exchange.schema.analyzer_choice import (
 )
 from elanus.exchange.schema.column_matching import match_columns
 from elanus.exchange.schema.column_names import field_names, find_ambiguous, find_column, split_columns
+from elanus.exchange.schema.key_choice import guess_key
 from elanus.exchange.schema.proposal import (
     PLACEHOLDER,
     TEXT_BYTES_MAX,
@@ -40,12 +39,11 @@ from elanus.exchange.schema.survey import (
     is_exported,
     sample_searchable,
 )
-from elanus.exchange.values.type_inference import KEY_NAME, ColumnSurvey, ColumnType, choose_spelling
+from elanus.exchange.values.type_inference import ColumnSurvey, ColumnType, choose_spelling
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
 from elanus.rows.names import KEYWORDS, SYSTEM_FIELD_NAMES, name_fault
 
-KEY_BYTES_MAX: Final = 512
 _DYNAMIC_VALUE_BYTES: Final = 1024
 """A column with a longer value keeps its own field if it can, since the dynamic field's columns share one limit."""
 _WORDY_BYTES: Final = 12
@@ -95,13 +93,12 @@ def propose(
     `metric` is for the dense vectors, and defaults to the one that the files name. With an `existing`
     collection, a column gets the name of its field there.
 
-    Raises UnreadableError if a number or date is ambiguous, and ProposalError if one of `texts` is not a text
+    Raises UnreadableError if a date is ambiguous, and ProposalError if one of `texts` is not a text
     column.
     """
     is_literal = all(source.is_literal for source in sources)
     columns = {name: found.columns[name] for name in found.table_columns}
-    has_commas = all(source.has_commas for source in sources if source.is_text)
-    spelling = choose_spelling(columns.values(), requested, has_commas=has_commas)
+    spelling = choose_spelling(columns.values(), requested)
     kinds = {name: _kind(column.found(spelling), column, has_later_types) for name, column in columns.items()}
     names = name_fields(found, sources, existing)
     if DYNAMIC_FIELD_NAME in kinds and kinds[DYNAMIC_FIELD_NAME].data_type is DataType.JSON:
@@ -118,7 +115,7 @@ def propose(
     metric = metric or next((source.metric for source in sources if source.metric), "")
     fields = {name: msgspec.structs.replace(one, metric=metric) if one.dim else one for name, one in fields.items()}
     if layout.key is None:
-        key = next((name for name in _key_order(kinds) if _is_key(kinds[name], columns[name])), "")
+        key = guess_key(found, spelling)
     else:
         key = layout.key and find_column(layout.key, "be the key", names)
     if key:
@@ -336,21 +333,6 @@ def _kind(found: ColumnType, column: ColumnSurvey, has_later_types: bool) -> Col
     if not has_later_types and found.data_type is DataType.ARRAY and column.has_null_elements:
         return found._replace(data_type=DataType.JSON)
     return found
-
-
-def _key_order(kinds: Mapping[str, ColumnType]) -> list[str]:
-    """Return the columns whose names suggest a primary key, most likely first."""
-    return sorted(filter(KEY_NAME.fullmatch, kinds), key=lambda name: (name.lower() not in ("id", "_id"), len(name)))
-
-
-def _is_key(found: ColumnType, column: ColumnSurvey) -> bool:
-    if column.has_nulls or found.data_type not in (DataType.INT64, DataType.VARCHAR) or column.longest > KEY_BYTES_MAX:
-        return False
-    retained = [one.cast(pa.int64()) if pa.types.is_floating(one.type) else one for one in column.retained]
-    are_texts = found.data_type is DataType.VARCHAR or any(pa.types.is_large_string(one.type) for one in retained)
-    kind = pa.large_string() if are_texts else pa.int64()
-    values = pa.chunked_array([one.cast(kind) for one in retained], kind)
-    return len(values) == column.count > 0 and pc.count_distinct(values).as_py() == len(values)
 
 
 def _input_fields(

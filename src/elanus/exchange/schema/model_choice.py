@@ -11,6 +11,7 @@ from elanus.base.addresses import parse_address, split_login
 from elanus.base.errors import ElanusError
 from elanus.exchange.notes import Advice, Note, Option, warning
 from elanus.functions.parameters import lowercase_keys
+from elanus.functions.provider_keys import ADDRESS_PARAMETERS, advise_on_key, list_keys
 from elanus.functions.providers.documented import EMBEDDING_USAGE
 from elanus.model import prompts
 from elanus.model.schema import EXTRA_INPUTS
@@ -19,10 +20,7 @@ type Model = str | dict[str, str]
 """A local model's name, which is empty for the default, or the parameters of an embedding function."""
 
 MULTILINGUAL_MODEL: Final = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
-ADDRESS_PARAMETERS: Final = ("endpoint", "url")
-"""Two names for one thing. The first one wins."""
 _MODEL: Final = Option("model")
-_KEY_IN_QUERY: Final = re.compile(r"[?&][\w-]*(key|token|secret|password|sig|signature|auth)=", re.IGNORECASE)
 _SHOWN_NAME: Final = re.compile(r"[A-Za-z_-]{1,24}")
 """Any other name may be a key that is in the wrong place."""
 
@@ -56,18 +54,17 @@ def _check_parameters(parameters: Mapping[str, str]) -> None:
     if usage is None:
         advice = "for Ollama or vLLM, use openai with a url such as http://127.0.0.1:11434/v1"
         raise ElanusError(Note(_MODEL, f" needs one of the providers {', '.join(EMBEDDING_USAGE)}; {advice}"))
-    variables = " and ".join(usage.key_variables)
-    key_advice = f"It takes no key: set {variables} for the server, or name one of its models.keys_file with credential"
+    key_advice = f"It takes no key: {advise_on_key(parameters)}"
     if EXTRA_INPUTS in parameters:
         raise ElanusError(Note(_MODEL, f" takes no {EXTRA_INPUTS}: list a table's columns in ", Option("embed")))
     if unknown := sorted(parameters.keys() - usage.parameters):
         names = ", ".join(name if _SHOWN_NAME.fullmatch(name) else "…" for name in unknown)
         known = ", ".join(sorted(usage.parameters - {EXTRA_INPUTS}))
-        advice = f". {key_advice}" if variables else ""
+        advice = f". {key_advice}" if usage.key_variables else ""
         raise ElanusError(Note(_MODEL, f" has {names}, but the parameters of {provider} are {known}{advice}"))
+    for name in list_keys(parameters):
+        raise ElanusError(Note(f"the {name} of ", _MODEL, f" has a password or a key. {key_advice}"))
     for name in filter(parameters.get, ADDRESS_PARAMETERS):
-        if split_login(parameters[name])[1] or _KEY_IN_QUERY.search(parameters[name]):
-            raise ElanusError(Note(f"the {name} of ", _MODEL, f" has a password or a key. {key_advice}"))
         try:
             parse_address(parameters[name])
         except ValueError:
@@ -104,9 +101,3 @@ def describe_multilingual(collection: str) -> Note:
     """Return the note on a new collection whose text is not English."""
     choice = f"The text is not English, so {collection} gets the model {MULTILINGUAL_MODEL}"
     return warning(f"{choice}, whose first use downloads 480 MB", Advice("; ", _MODEL, " chooses another"), ".")
-
-
-def describe_fallback(reason: str, model: str) -> Note:
-    """Return the note that the multilingual model is unavailable, and that this English one replaces it."""
-    fallback = f"That model is unavailable ({reason}), so {model} is used, which knows only English."
-    return warning(fallback, Advice(" Searches with ", Option("field", "words"), " may find more."))

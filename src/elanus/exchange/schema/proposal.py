@@ -16,7 +16,7 @@ from elanus.exchange.schema.analyzer_choice import (
     STANDARD,
 )
 from elanus.exchange.schema.model_choice import Model, parse_model, with_prompts_applied
-from elanus.exchange.values.value_parsing import DateOrder, ParseConventions
+from elanus.exchange.values.value_parsing import DECIMAL_MARKS, DateOrder, ParseConventions
 from elanus.functions.joined_text import holds_strings
 from elanus.model.schema import DYNAMIC_FIELD_NAME, EXTRA_INPUTS
 from elanus.model.types import DataType
@@ -41,7 +41,7 @@ class FieldProposal(
     """A proposed field.
 
     `source` is its column, if the names differ. An `undeclared` one goes into the dynamic field. `metric` is that of
-    a vector's index, if it is not the default.
+    a vector's index, if it is not the default. `decimal` is the mark of its column's numbers, if not a point.
     """
 
     type: str
@@ -57,6 +57,7 @@ class FieldProposal(
     max_capacity: int = 4096
     metric: str = ""
     description: str = ""
+    decimal: str = ""
 
     @property
     def holds_strings(self) -> bool:
@@ -75,7 +76,8 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     collection: str
     fields: dict[str, FieldProposal]
-    decimal: str = "."
+    decimal: str = ""
+    """The decimal mark of the columns whose own numbers do not decide it, if the user has named one."""
     dates: DateOrder = DateOrder.DAY_FIRST
     words: str = ""
     embed: str = ""
@@ -141,7 +143,7 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def spelling(self) -> ParseConventions:
-        """The conventions for parsing numbers and dates."""
+        """What decides ambiguous numbers and dates."""
         return ParseConventions(self.decimal, self.dates)
 
     @property
@@ -176,7 +178,7 @@ def convert_proposal(members: Mapping[str, Any]) -> Proposal:
         if field.data_type is DataType.ARRAY:
             _type_named(field.element)
     missing = {*found.analyzers, found.embed} - {"", *found.fields}
-    if missing or found.decimal not in (".", ","):
+    if missing or {found.decimal, *(field.decimal for field in found.fields.values())} - {"", *DECIMAL_MARKS}:
         wrong = f"no field {min(missing)}" if missing else "a decimal mark other than . and ,"
         raise ProposalError(f"the import schema has {wrong}")
     if unknown := {found.analyzer, *found.more_words.values()} - ANALYZERS.keys():

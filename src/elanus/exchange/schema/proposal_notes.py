@@ -11,6 +11,7 @@ from elanus.exchange.readers.json_tables import list_names
 from elanus.exchange.schema.analyzer_choice import (
     describe_choice,
 )
+from elanus.exchange.schema.key_choice import describe_generated_keys
 from elanus.exchange.schema.proposal import PLACEHOLDER, Proposal, count_fields, list_dynamic_columns
 from elanus.exchange.schema.survey import SurveyResult, describe_unsupported, find_surveys
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
@@ -43,6 +44,8 @@ def notes_on(
         if has_keys:
             outcome = "rows with the same keys are replaced" if can_replace else "the rows are added, with their keys"
         notes.append(f"{proposal.collection} exists already; {outcome}")
+    elif not proposal.key_name:
+        notes.append(describe_generated_keys(found, proposal.spelling))
     stored_fields = schema.fields if schema is not None else ()
     generated = {stored.name.lower(): stored for stored in stored_fields if stored.auto_id or stored.is_function_output}
     notes += [describe_generated(generated[name.lower()]) for name in left_out if name.lower() in generated]

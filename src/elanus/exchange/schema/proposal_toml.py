@@ -32,7 +32,7 @@ def format_proposal(proposal: Proposal, examples: Mapping[str, Sequence[str]], n
     roles |= {"fold_accents": proposal.analyzers and proposal.fold_accents, "embed": proposal.embed}
     optional = ("extra_embed", "extra_words", "more_words", "model", "ingestion_prompt", "search_prompt", "dynamic")
     roles |= {name: getattr(proposal, name) for name in optional}
-    lines += [f"{name} = {_toml(value)}" for name, value in (plain | {k: v for k, v in roles.items() if v}).items()]
+    lines += [f"{name} = {_toml(value)}" for name, value in (plain | roles).items() if value]
     lines += ["", "[fields]"]
     heads = {
         name: f"{name if _BARE.fullmatch(name) else _toml(name)} = {_toml(msgspec.to_builtins(field))}"

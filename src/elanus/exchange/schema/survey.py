@@ -11,20 +11,26 @@ import pyarrow as pa
 from elanus.base.limits import JSON_BYTES_MAX
 from elanus.exchange.notes import warning
 from elanus.exchange.readers.file_readers import TableSource
-from elanus.exchange.readers.table_detection import UNNAMED, RowFault
+from elanus.exchange.readers.json_tables import UNNAMED
+from elanus.exchange.readers.table_chunks import RowFault
 from elanus.exchange.schema.analyzer_choice import (
     are_hashes,
     choose_analyzer,
     has_words_or_codes,
 )
 from elanus.exchange.schema.proposal import TEXT_BYTES_MAX, Proposal, ProposalError, list_dynamic_columns
+from elanus.exchange.stored_state import may_hide_keys
 from elanus.exchange.values.type_inference import KEY_NAME, ColumnSurvey
+from elanus.exchange.values.value_parsing import ParseConventions
 from elanus.functions.joined_text import holds_strings
 from elanus.model.types import DataType
 
 _JSON_STRING: Final = re.compile(r'"((?>[^"\\]|\\.)*+)"?(\s*:)?')
 """A string of a document that may be cut off, and the colon after a key."""
 FAULTS_SHOWN: Final = 10
+KEY_BYTES_MAX: Final = 512
+KEY_SAMPLE_ROWS: Final = 16_384
+"""So many rows tell whether a column without a key's name could be the key."""
 
 
 class SurveyResult(NamedTuple):
@@ -36,8 +42,8 @@ class SurveyResult(NamedTuple):
     fault_count: int
     unsupported: Mapping[str, str] = {}
     """The columns that are left out, because no field type holds some of their values, each with the reason."""
-    skipped_rows: Sequence[Mapping[str, str | None]] = ()
-    """The cells of the rows that were skipped as units or totals."""
+    may_hide_keys: bool = False
+    """Whether a column `$meta` may have keys that are named like other columns, as in an export."""
 
     @property
     def table_columns(self) -> list[str]:
@@ -50,21 +56,22 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
     columns: dict[str, ColumnSurvey] = {}
     faults: list[RowFault] = []
     unsupported: dict[str, str] = {}
-    skipped_rows: list[Mapping[str, str | None]] = []
     row_count = fault_count = 0
+    hides_keys = False
     for source in sources:
         for chunk in source.read():
             for name, array in chunk.columns.items():
                 column = columns.setdefault(name, ColumnSurvey(name))
                 column.has_nulls |= column.count == 0 and row_count > 0
                 column.is_verbatim |= chunk.is_verbatim
-                column.see(array, chunk.lines, is_text=source.is_text, is_json=source.is_json)
-                if KEY_NAME.fullmatch(name) and not column.has_nulls:
-                    column.retained.append(array)
+                column.has_numeric_cells |= name in source.numeric_columns
+                vectors = chunk.vectors.get(name)
+                column.see(array, chunk.lines, is_text=source.is_text, is_json=source.is_json, vectors=vectors)
+                _retain_keys(column, array, row_count)
             for name in columns.keys() - chunk.columns.keys():
                 columns[name].has_nulls = True
             unsupported |= chunk.unsupported
-            skipped_rows += chunk.skipped_rows
+            hides_keys = hides_keys or may_hide_keys(chunk.columns)
             fault_count += len(chunk.faults)
             faults += chunk.faults[: FAULTS_SHOWN - len(faults)]
             row_count += len(chunk.lines)
@@ -72,7 +79,19 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
     columns = {name: column for name, column in columns.items() if name not in unsupported}
     if unsupported and not columns:
         raise ProposalError(f"no column can be imported: {'; '.join(describe_unsupported(unsupported))}")
-    return SurveyResult(columns, row_count, tuple(faults), fault_count, unsupported, skipped_rows)
+    has_decimal_commas = any(column.vote(DataType.DOUBLE) == ParseConventions(",") for column in columns.values())
+    for column in columns.values():
+        column.has_points = all(source.has_points for source in sources) and not has_decimal_commas
+    return SurveyResult(columns, row_count, tuple(faults), fault_count, unsupported, hides_keys)
+
+
+def _retain_keys(column: ColumnSurvey, array: pa.Array, first_row: int) -> None:
+    if column.has_nulls or column.longest > KEY_BYTES_MAX or pa.types.is_nested(array.type):
+        return
+    if KEY_NAME.fullmatch(column.name):
+        column.retained.append(array)
+    elif first_row < KEY_SAMPLE_ROWS:
+        column.retained.append(array[: KEY_SAMPLE_ROWS - first_row])
 
 
 def describe_unsupported(reasons: Mapping[str, str]) -> list[str]:

@@ -12,10 +12,10 @@ import pyarrow.compute as pc
 
 from elanus.base.array_types import Ints64
 from elanus.base.limits import JSON_BYTES_MAX, TEXT_BYTES_MAX
-from elanus.exchange.readers.table_detection import RowFault, TableChunk
+from elanus.exchange.readers.table_chunks import RowFault, TableChunk
 from elanus.exchange.schema.proposal import PLACEHOLDER, FieldProposal, Proposal
-from elanus.exchange.stored_state import without_hidden_keys
 from elanus.exchange.tables.literal_values import convert_literal, find_literal_problems
+from elanus.exchange.values.formulas import unmask_formulas
 from elanus.exchange.values.value_parsing import ParseConventions, ParsedColumn, convert, documents, flag_rows, trim
 from elanus.exchange.values.vector_inference import holds_numbers
 from elanus.functions.joined_text import join_texts
@@ -69,8 +69,13 @@ def fit_rows(
             continue
         if array is None:
             array = pa.nulls(rows, pa.large_string())
+        spelling = ParseConventions(field.decimal or ".", proposal.dates)
+        if chunk.is_verbatim and (field.data_type.is_string or field.data_type in (DataType.JSON, DataType.GEOMETRY)):
+            array = unmask_formulas(array)
         if chunk.is_literal:
             parsed = convert_literal(field, array)
+        elif source in chunk.vectors and _is_dense(field.data_type):
+            parsed = _all_valid(chunk.vectors[source])
         elif pa.types.is_decimal(array.type):  # Its digits are exact as a string, an integer or JSON.
             parsed = _convert_decimals(field.data_type, convert_decimals(array, DataType.VARCHAR))
         elif field.data_type is DataType.JSON and chunk.is_verbatim:
@@ -78,11 +83,11 @@ def fit_rows(
         elif field.data_type is DataType.JSON:
             parsed = _documents(array, is_text=is_text, is_json=is_json)
         elif is_text:
-            parsed = convert(field.data_type, array, proposal.spelling)
+            parsed = convert(field.data_type, array, spelling)
         elif field.undeclared and field.data_type is DataType.TIMESTAMPTZ:
             parsed = _all_valid(array)  # keep strings, even if they look like timestamps
         else:
-            parsed = _convert_typed(field, array, proposal.spelling)
+            parsed = _convert_typed(field, array, spelling)
         problems = _problems(field, array, parsed, needs_text=name == proposal.embed and not proposal.extra_embed)
         if chunk.is_literal:
             problems = (*find_literal_problems(field, array, parsed), *problems)
@@ -144,8 +149,7 @@ def _with_undeclared(batch: pa.RecordBatch, proposal: Proposal) -> pa.RecordBatc
                 row[name] = msgspec.Raw(value.encode()) if is_document else value
     columns = {name: batch[name] for name in batch.schema.names if name not in fields}
     texts = [msgspec.json.encode(row).decode() for row in rows]
-    packed = pa.RecordBatch.from_pydict({**columns, DYNAMIC_FIELD_NAME: pa.array(texts, pa.large_string())})
-    return without_hidden_keys(packed, columns.keys())[0] if DYNAMIC_FIELD_NAME in fields else packed
+    return pa.RecordBatch.from_pydict({**columns, DYNAMIC_FIELD_NAME: pa.array(texts, pa.large_string())})
 
 
 def _are_objects(values: pa.Array) -> Mask:
@@ -225,8 +229,7 @@ def _convert_typed(field: FieldProposal, array: pa.Array, spelling: ParseConvent
     is_text = pa.types.is_large_string(array.type)
     if pa.types.is_null(array.type):
         return _all_valid(array)
-    is_dense = kind.is_vector and kind not in (DataType.SPARSE_FLOAT_VECTOR, DataType.ARRAY_OF_VECTOR)
-    if is_dense and not is_text and not (is_list(array.type) and holds_numbers(array.type)):
+    if _is_dense(kind) and not is_text and not (is_list(array.type) and holds_numbers(array.type)):
         array, is_text = pa.array([_document(value) for value in array.to_pylist()], pa.large_string()), True
     if kind is DataType.SPARSE_FLOAT_VECTOR and is_list(array.type) and holds_numbers(array.type):
         return _all_valid(without_zeros(array))
@@ -242,6 +245,10 @@ def _convert_typed(field: FieldProposal, array: pa.Array, spelling: ParseConvent
     if is_text and not kind.is_string and kind is not DataType.GEOMETRY:
         return convert(kind, trim(array), spelling)
     return _all_valid(array)
+
+
+def _is_dense(kind: DataType) -> bool:
+    return kind.is_vector and kind not in (DataType.SPARSE_FLOAT_VECTOR, DataType.ARRAY_OF_VECTOR)
 
 
 def _all_valid(array: pa.Array) -> ParsedColumn:

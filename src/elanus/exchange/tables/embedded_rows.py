@@ -23,7 +23,7 @@ from elanus.exchange.stored_state import embedding_functions
 from elanus.exchange.tables.coercion import join_inputs
 from elanus.exchange.tables.row_checks import BadRowsError, FittedRows, OnFaults
 from elanus.exchange.tables.stored_rows import StoredRows
-from elanus.exchange.writing import REQUEST_BYTES, Written, find_last_of_each, write_batch
+from elanus.exchange.writing import REQUEST_BYTES, Written, write_batch
 from elanus.model.errors import REFUSED_ROW_TEXT
 from elanus.model.schema import CollectionSchema
 
@@ -138,10 +138,10 @@ class EmbeddingWriter:
         """Write a chunk, and yield the number of rows that are done after each request. Raises MilvusException."""
         start = 0
         for rows in split_chunks([fitted.batch], needed_bytes=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX):
-            positions = find_last_of_each(rows[self._key]) if self._upsert else np.arange(rows.num_rows)
+            positions = np.arange(rows.num_rows)
             try:
                 if self._vectors is not None:
-                    kept, with_vectors = self._vectors.find(rows.take(positions))
+                    kept, with_vectors = self._vectors.find(rows)
                     for part in split_chunks([with_vectors], needed_bytes=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX):
                         self._send(part, self._vectors.options)
                     positions = np.delete(positions, kept)

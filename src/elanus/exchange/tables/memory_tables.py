@@ -17,10 +17,10 @@ import pyarrow.compute as pc
 from elanus.base.limits import ARRAY_CAPACITY_MAX
 from elanus.exchange.notes import Advice, Note, Option, warning
 from elanus.exchange.readers.file_readers import TableSource
-from elanus.exchange.readers.table_detection import TableChunk
+from elanus.exchange.readers.table_chunks import TableChunk
 from elanus.exchange.schema.adaptation import describe_field
 from elanus.exchange.schema.proposal import PLACEHOLDER, FieldProposal, Proposal, ProposalError
-from elanus.exchange.schema.survey import SurveyResult
+from elanus.exchange.schema.survey import KEY_SAMPLE_ROWS, SurveyResult
 from elanus.exchange.tables.memory_values import DATE, DOCUMENTS, TIME, Role, UnstorableError, convert_column
 from elanus.exchange.tables.row_checks import BadRowsError
 from elanus.exchange.tables.table_plan import Table, TableChoices
@@ -50,7 +50,8 @@ class MemoryTable(Table):
         self, proposal: Proposal, choices: TableChoices, schema: CollectionSchema, supplied: Collection[str] = ()
     ) -> Proposal:
         """Match columns and fields by their exact names. Raises ProposalError for a column that cannot be stored."""
-        fields = {name: _adapt_column(name, schema) for name in self.found.columns}
+        generated = schema.primary.name if schema.primary.auto_id and schema.primary.name not in supplied else ""
+        fields = {name: _adapt_column(name, schema) for name in self.found.columns if name != generated}
         for field in schema.vector_fields:
             if field.name.rstrip("_") == PLACEHOLDER and field.dimension:
                 fields.setdefault(field.name, describe_field(field, field.name))
@@ -192,6 +193,8 @@ class _LiteralSurvey(ColumnSurvey):
         self._type = ColumnType(_TYPES.get(array.type, DataType.JSON) if self.count else DataType.VARCHAR)
         if not self.count:
             return
+        if array.type in (pa.int64(), pa.large_string()):
+            self.retained = pa.table({name: array[:KEY_SAMPLE_ROWS]})[name].chunks
         if is_list(array.type):
             self._see_lists(array, role)
         elif array.type == pa.float64():

@@ -10,11 +10,12 @@ import msgspec
 
 from elanus.base.errors import ElanusError
 from elanus.exchange.client import NO_APPLIED_PROMPTS, MilvusServer, call_errors, describe_error
-from elanus.exchange.notes import warning
+from elanus.exchange.notes import Note, Option, warning
 from elanus.exchange.reporter import Reporter
 from elanus.exchange.schema import model_choice
 from elanus.exchange.schema.analyzer_choice import STANDARD, UNICODE, analyzer_parameters
 from elanus.exchange.schema.column_matching import KEY_DESCRIPTION, record_column
+from elanus.exchange.schema.key_choice import GUESSED_KEY_PROPERTY
 from elanus.exchange.schema.model_choice import describe_destination
 from elanus.exchange.schema.proposal import MODEL_DIMENSION, FieldProposal, Proposal, ProposalError
 from elanus.exchange.tables.resending import ResendingServer
@@ -31,14 +32,19 @@ DESCRIPTION: Final = "Created by an import"
 
 
 class Guesses(NamedTuple):
-    """What the import has chosen and may give up if the server refuses it, because the user did not ask for it."""
+    """What the import has chosen unasked. It gives up the first two if the server refuses them."""
 
     analyzer: bool
     words: bool = False
+    key: bool = False
 
 
 class UnavailableModelError(ElanusError):
     """The multilingual model cannot be loaded here or on the server. Nothing was written."""
+
+    def __init__(self, reason: str) -> None:
+        problem = f"the model {model_choice.MULTILINGUAL_MODEL} cannot be loaded: {reason}. Nothing was written"
+        super().__init__(Note(f"{problem}. Try again, or name another with ", Option("model")))
 
 
 def metric_for(vector_type: DataType) -> str:
@@ -54,7 +60,9 @@ def text_search_parameters(proposal: Proposal, name: str) -> dict[str, Any]:
     return {"enable_analyzer": True, "enable_match": True, "analyzer_params": analyzer}
 
 
-def collection_body(proposal: Proposal, model_dimension: int = MODEL_DIMENSION) -> b.CreateCollectionBody:
+def collection_body(
+    proposal: Proposal, model_dimension: int = MODEL_DIMENSION, *, is_key_guessed: bool = False
+) -> b.CreateCollectionBody:
     """Return the fields, functions and indexes of a proposal, as the REST request that creates them."""
     declared = {name: field for name, field in proposal.fields.items() if not field.undeclared}
     fields = [_field_body(name, field, text_search_parameters(proposal, name)) for name, field in declared.items()]
@@ -79,7 +87,10 @@ def collection_body(proposal: Proposal, model_dimension: int = MODEL_DIMENSION) 
         functions.append(b.FunctionBody(name="embed", type="TextEmbedding", params=model, description="", **names))
     is_dynamic = proposal.dynamic or declared != proposal.fields
     schema = b.SchemaBody(fields=fields, functions=functions, enable_dynamic_field=is_dynamic, description=DESCRIPTION)
-    return b.CreateCollectionBody(collection_name=proposal.collection, schema=schema, index_params=indexes)
+    properties: dict[str, Any] = {GUESSED_KEY_PROPERTY: "true"} if is_key_guessed else {}
+    return b.CreateCollectionBody(
+        collection_name=proposal.collection, schema=schema, index_params=indexes, properties=properties
+    )
 
 
 def _field_body(name: str, field: FieldProposal, text_search: dict[str, Any]) -> b.FieldBody:
@@ -118,11 +129,12 @@ def create_proposed(client: Any, proposal: Proposal, guesses: Guesses, reporter:
     function = FunctionSchema(0, "", FunctionType.TEXT_EMBEDDING, params=proposal.model_parameters)
     if proposal.embed and prompts.are_opted_in(function) and not MilvusServer(client).applies_prompts():
         raise ProposalError(f"the model's prompts would be ignored, since {NO_APPLIED_PROMPTS}: leave them out")
+    make = partial(make_collection, client, is_key_guessed=guesses.key)
     try:
         if proposal.embed and describe_destination(function.params):
-            ResendingServer(client, reporter).resend(partial(make_collection, client, proposal))
+            ResendingServer(client, reporter).resend(partial(make, proposal))
         else:
-            make_collection(client, proposal)
+            make(proposal)
     except call_errors() as error:
         reason = describe_error(error)
         if proposal.model == model_choice.MULTILINGUAL_MODEL and model_choice.MULTILINGUAL_MODEL in reason:
@@ -138,7 +150,7 @@ def create_proposed(client: Any, proposal: Proposal, guesses: Guesses, reporter:
         elif guesses.words and proposal.words and proposal.has_vectors and not proposal.embed:
             if client.has_collection(proposal.collection):
                 raise
-            make_collection(client, proposal.without_words())
+            make(proposal.without_words())
             reporter.note(warning(f"{proposal.collection} has no full-text search, which the server refuses: {reason}"))
         else:
             raise
@@ -170,16 +182,16 @@ def _index_body(name: str, metric: str) -> b.IndexBody:
     return b.IndexBody(field_name=name, index_type=index_type, metric_type=metric)
 
 
-def make_collection(client: Any, proposal: Proposal) -> None:
+def make_collection(client: Any, proposal: Proposal, *, is_key_guessed: bool = False) -> None:
     """Create, index and load the proposed collection."""
     try:
-        _send(client, collection_body(proposal))
+        _send(client, collection_body(proposal, is_key_guessed=is_key_guessed))
     except call_errors() as error:
         # Only the server can run the model, and it names the dimension when it refuses another.
         mismatch = _MODEL_DIMENSION.search(describe_error(error))
         if mismatch is None:
             raise
-        _send(client, collection_body(proposal, int(mismatch[1])))
+        _send(client, collection_body(proposal, int(mismatch[1]), is_key_guessed=is_key_guessed))
 
 
 def _send(client: Any, body: b.CreateCollectionBody) -> None:
@@ -202,7 +214,7 @@ def _send(client: Any, body: b.CreateCollectionBody) -> None:
     indexes = client.prepare_index_params()
     for index in body.index_params:
         indexes.add_index(index.field_name, index_type=index.index_type, metric_type=index.metric_type)
-    client.create_collection(body.collection_name, schema=schema, index_params=indexes)
+    client.create_collection(body.collection_name, schema=schema, index_params=indexes, properties=body.properties)
 
 
 def _field_arguments(field: b.FieldBody) -> dict[str, Any]:

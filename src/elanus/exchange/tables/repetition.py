@@ -10,9 +10,10 @@ from typing import Any, Final
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.notes import Note, Option
 from elanus.exchange.schema.analyzer_choice import analyzer_parameters
-from elanus.exchange.schema.model_choice import ADDRESS_PARAMETERS, Model, find_address, with_prompts_applied
+from elanus.exchange.schema.model_choice import Model, find_address, with_prompts_applied
 from elanus.exchange.schema.proposal import PLACEHOLDER, Proposal
 from elanus.functions.parameters import BOOLEANS, lowercase_keys
+from elanus.functions.provider_keys import ADDRESS_PARAMETERS, remove_keys
 from elanus.model import prompts
 from elanus.model.schema import ANALYZER_PARAMS, DYNAMIC_FIELD_NAME, CollectionSchema, FunctionSchema
 from elanus.model.types import FunctionType
@@ -67,7 +68,7 @@ def compare_models(schema: CollectionSchema, model: Model) -> Iterator[str]:
 def compare_model(schema: CollectionSchema, function: FunctionSchema, model: Model) -> Iterator[str]:
     """Yield what an embedding function has instead of each parameter that the user has given."""
     wanted = with_prompts_applied(model) if isinstance(model, dict) else {"model_name": model}
-    stored = lowercase_keys(function.params)
+    stored = remove_keys(lowercase_keys(function.params))
     address = next(filter(None, map(stored.get, ADDRESS_PARAMETERS)), "")
     vector = schema.field(function.output_field_names[0])
     assert vector is not None

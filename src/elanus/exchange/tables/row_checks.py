@@ -12,7 +12,7 @@ import pyarrow as pa
 from elanus.base.array_types import Ints64
 from elanus.base.errors import ElanusError
 from elanus.exchange.readers.file_readers import TableSource
-from elanus.exchange.readers.table_detection import RowFault, TableChunk
+from elanus.exchange.readers.table_chunks import RowFault, TableChunk
 from elanus.exchange.schema.proposal import Proposal
 from elanus.exchange.schema.survey import FAULTS_SHOWN
 from elanus.exchange.tables.coercion import describe_row, fit_rows
@@ -99,7 +99,7 @@ def check_rows(
         nonlocal fault_count
         on_faults(faults)
         fault_count += len(faults)
-        first.extend(map(str, sorted(faults, key=lambda fault: fault.line)[: FAULTS_SHOWN - len(first)]))
+        first.extend(map(RowFault.describe, sorted(faults, key=lambda fault: fault.line)[: FAULTS_SHOWN - len(first)]))
 
     for batch in fitted_batches(sources, proposal, count):
         on_batch(batch)

@@ -46,8 +46,8 @@ class StoredRows:
 
     def count(self, keys: pa.Array | None = None) -> int:
         """Return the number of rows, or of those that have one of these distinct keys."""
-        conditions = [""] if keys is None else _key_conditions(self._schema, keys)
-        return sum(int(self._query(condition, ["count(*)"])[0].column.values[0]) for condition in conditions)
+        conditions = [""] if keys is None else list_key_conditions(self._schema, keys, KEYS_PER_REQUEST_MAX)
+        return sum(int(self.query(condition, ["count(*)"])[0].column.values[0]) for condition in conditions)
 
     def count_keys(self, keys: pa.Array) -> int:
         """Return how many of these distinct keys are stored. Inserts may have stored one several times."""
@@ -57,26 +57,30 @@ class StoredRows:
     def fetch(self, keys: pa.Array, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         """Yield these fields of the rows that have one of the keys."""
         fields = [field for field in self._schema.fields if field.name in names]
-        for condition in _key_conditions(self._schema, keys):
-            columns = self._query(condition, names)
+        for condition in list_key_conditions(self._schema, keys, KEYS_PER_REQUEST_MAX):
+            columns = self.query(condition, names)
             if columns and len(columns[0].column):
                 yield record_batch(fields, columns)
 
-    def _query(self, condition: str, names: Sequence[str]) -> Sequence[IncomingField]:
+    def query(self, condition: str, names: Sequence[str], partitions: Sequence[str] = ()) -> Sequence[IncomingField]:
+        """Return these fields of the matching rows, in the `partitions` or else in all."""
         request = messages().QueryRequest(
             collection_name=self._schema.name,
             expr=condition,
             output_fields=names,
+            partition_names=partitions,
             consistency_level=int(ConsistencyLevel.STRONG),
             **self._row_security,
         )
-        request.query_params.add(key=ALL_PARTITIONS_PARAMETER, value="True")
+        if not partitions:
+            request.query_params.add(key=ALL_PARTITIONS_PARAMETER, value="True")
         return decode_page(self._server.call("Query", request.SerializeToString()))
 
 
-def _key_conditions(schema: CollectionSchema, keys: pa.Array) -> Iterator[str]:
-    for start in range(0, len(keys), KEYS_PER_REQUEST_MAX):
-        literals = json.dumps(keys.slice(start, KEYS_PER_REQUEST_MAX).to_pylist(), ensure_ascii=False)
+def list_key_conditions(schema: CollectionSchema, keys: pa.Array, keys_max: int) -> Iterator[str]:
+    """Yield filters that together match these keys."""
+    for start in range(0, len(keys), keys_max):
+        literals = json.dumps(keys.slice(start, keys_max).to_pylist(), ensure_ascii=False)
         yield f"{schema.primary.name} in {literals}"
 
 
@@ -120,8 +124,8 @@ class OtherRows:
     def close(self) -> None:
         self._file.close()
 
-    def find(self, client: Any, keys: pa.Array, spared: pa.Array | None = None) -> None:
-        """Read all stored keys, and keep those that are not among these or `spared`. Raises the server's refusal."""
+    def find(self, client: Any, keys: pa.Array) -> None:
+        """Read all stored keys, and keep those that are not among these. Raises the server's refusal."""
         name = self._schema.primary.name
         stored = read(client, self._schema.name, columns=[name], **self._row_security)
         # Each comparison hashes the table's keys, so it takes at least as many stored ones.
@@ -131,8 +135,6 @@ class OtherRows:
                 others = block.filter(pc.invert(pc.is_in(block[name], keys.cast(block[name].type))))
                 self.stored_count += block.num_rows
                 self.shared_count += block.num_rows - others.num_rows
-                if spared is not None and len(spared):
-                    others = others.filter(pc.invert(pc.is_in(others[name], spared.cast(block[name].type))))
                 spool.write_batch(others)
                 self.count += others.num_rows
 
@@ -147,7 +149,7 @@ class OtherRows:
         self._file.seek(0)
         deleted_count = 0
         for block in pa.ipc.open_stream(self._file):
-            for condition in _key_conditions(self._schema, block[0]):
+            for condition in list_key_conditions(self._schema, block[0], KEYS_PER_REQUEST_MAX):
                 server.remember_write(self._schema.name, self._delete(server, condition))
             deleted_count += block.num_rows
             progress(deleted_count)

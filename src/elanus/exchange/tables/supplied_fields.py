@@ -1,7 +1,8 @@
 """Decides whether an import keeps the automatic keys and the embeddings that its files bring.
 
-A kept key replaces the row that has it, so keys are kept only on proof or on request. The import changes no property
-of the collection: it sets an option in each request (`wire.proto.own_options`).
+A kept key replaces the row that has it, and copies of one store share keys. So keys are kept only on request, or if
+they are an export's and replace nothing. The import needs no property for that: it sets an option in each request
+(`wire.proto.own_options`).
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from elanus.wire.proto.own_options import KEEP_KEYS, KEEP_OUTPUTS, ON
 
 _CHOICE: Final = Advice(
     ". Pass ",
-    Option("keep_keys"),
+    Option("keep_keys", True),
     " to replace the rows that have the same keys, or ",
     Option("new_keys"),
     " to add all rows",
@@ -140,20 +141,20 @@ class SupplyPlanner:
     ) -> bool:
         column = find_key_column(self._schema, survey)
         if column is None and keep_keys:
-            raise ElanusError(f"--keep-keys needs a column {self._schema.primary.name}, which the files lack")
+            raise ElanusError(Note(Option("keep_keys", True), f" needs a column {self._schema.primary.name}"))
         if column is None or keep_keys is not None:
             return bool(keep_keys)
-        if is_enabled(self._properties, ALLOW_INSERT_AUTO_ID_PROPERTY) or has_automatic_keys(sources, column):
+        if is_enabled(self._properties, ALLOW_INSERT_AUTO_ID_PROPERTY):
             return True
         has_own_keys = all(source.origin is not None and source.origin.automatic_key == "" for source in sources)
         if is_exported(sources, column) and not has_own_keys:
             self._refuse_stored_keys(read_keys())
-        return False
+        return has_automatic_keys(sources, column)
 
     def _refuse_stored_keys(self, key_arrays: Iterable[pa.Array]) -> None:
         """Raise ElanusError if the collection has one of the keys of an export that may be its own."""
         name = self._schema.name
-        doubt = "the export does not say whether its keys were automatic"
+        doubt = "the export's keys may be those of other rows"
         try:
             has_key = any(self._count_stored_rows(key_arrays))
         except call_errors() as error:

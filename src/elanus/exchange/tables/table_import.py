@@ -3,30 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import Final, NamedTuple, Self
 
-import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.counts import count_of
 from elanus.exchange.client import call_errors, describe_error
-from elanus.exchange.notes import Note, NoteKind, Option, as_note, word
+from elanus.exchange.notes import Note, NoteKind, Option, as_note, warning
 from elanus.exchange.reporter import Progress, Reporter
-from elanus.exchange.schema import proposal as proposals
-from elanus.exchange.schema.model_choice import describe_fallback
+from elanus.exchange.schema.key_choice import GUESSED_KEY_PROPERTY
 from elanus.exchange.schema.proposal import Proposal
-from elanus.exchange.stored_state import embedding_functions
+from elanus.exchange.stored_state import embedding_functions, without_hidden_keys
 from elanus.exchange.tables.bulk_import import bulk_import_batches
 from elanus.exchange.tables.embedded_rows import EmbeddingWriter, StoredVectors
-from elanus.exchange.tables.new_collection import (
-    UnavailableModelError,
-    create_proposed,
-    finish_collection,
-    is_unfinished,
-)
+from elanus.exchange.tables.new_collection import create_proposed, finish_collection, is_unfinished
+from elanus.exchange.tables.replaced_rows import ReplacedRows
 from elanus.exchange.tables.resending import ResendingServer
 from elanus.exchange.tables.row_checks import BadRowsError, FittedRows, OnFaults, RowCheck, fit_sources
 from elanus.exchange.tables.stored_rows import DELETE_OTHERS, OtherRows, StoredRows, check_deletion, refuse_deletion
@@ -35,14 +30,13 @@ from elanus.exchange.tables.table_keys import TableKeys
 from elanus.exchange.tables.table_plan import Table, TableChoices, TablePlan
 from elanus.exchange.tables.target import ImportTarget
 from elanus.exchange.writing import Written, write_table
-from elanus.model.schema import CollectionSchema
+from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
 from elanus.rows.hive_partitions import fillable_fields
+from elanus.wire.proto.own_options import KEEP_HIDDEN_KEYS
 
 BULK_IMPORT_ROWS_MIN: Final = 250_000
 """Row count from which a bulk import is used; below it, inserts are just as fast."""
-GUESSED_DELETION_SHARE_MAX: Final = 0.1
-"""The share of the stored rows that may be deleted for a sheet that the user has not named."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,7 +47,6 @@ class WriteOptions:
     """The user's choice for a collection with automatic keys, if any."""
     deletes_others: bool = False
     skips_bad_rows: bool = False
-    refuses_repeated_keys: bool = False
     may_race: bool = False
     """Whether other imports may be creating and filling the same collection."""
     is_dry_run: bool = False
@@ -126,25 +119,19 @@ class TableImport:
         return SupplyPlanner(target.client, schema, target.row_security, is_dry_run=self._options.is_dry_run)
 
     def check(self, on_faults: OnFaults = lambda _: None) -> RowCheck:
-        """Find the invalid rows, which `on_faults` receives. Raises BadRowsError if a key must not repeat, and does."""
+        """Find the invalid rows, which `on_faults` receives. Raises BadRowsError if a key repeats."""
         with self._reporter.progress("Checking", self.plan.table.found.row_count) as progress:
             checked = self.plan.check(progress, on_faults)
-        self._row_count, keys = checked.row_count, self.plan.keys
-        if keys.repeated_count and self._options.refuses_repeated_keys:
-            source, *others = self.plan.table.sources
-            row = f"row {keys.find_first_repeat()}, column {keys.name}: " if source.is_literal and not others else ""
-            raise BadRowsError(f"{row}{keys.describe_repeats()}. Nothing was written")
-        for note in self.plan.describe_repeats(is_upsert=self._upserts):
-            self._reporter.note(note)
+        self._row_count = checked.row_count
         return checked
 
     def compare(self) -> RowCounts | None:
         """Return what the import will do, or None if the stored rows cannot be counted.
 
-        Raises ElanusError if it is to delete the other rows, and cannot.
+        Raises ElanusError if stored rows stop it (`ReplacedRows`), or if it is to delete the others, and cannot.
         """
         target, options = self._target, self._options
-        self._counts = RowCounts(self._count_added(0), 0, 0)
+        self._counts = RowCounts(self._row_count, 0, 0)
         if target.schema is None:
             return self._counts
         try:
@@ -158,9 +145,33 @@ class TableImport:
                     f"the keys of {target.collection} cannot be read: {describe_error(error)}"
                 ) from error
             self._counts = None
+        if self.plan.replaces_rows and (self._counts is None or self._counts.replaced):
+            self._check_replaced(target.schema)
         if options.deletes_others:
             self._require_deletion()
         return self._counts
+
+    def _check_replaced(self, schema: CollectionSchema) -> None:
+        target = self._target
+        partitions: list[str] = []
+        with suppress(*call_errors()):  # A user who may not list them fills the default one.
+            partitions = target.client.list_partitions(target.collection)
+        replaced = ReplacedRows(self.plan, schema, target.properties, partitions)
+        stored = StoredRows(target.client, schema, target.row_security)
+        for query in replaced.list_queries():
+            try:
+                columns = stored.query(*query)
+            except call_errors() as error:
+                if self._is_empty():
+                    return
+                raise replaced.refuse_unread(describe_error(error)) from error
+            replaced.check(query, columns)
+
+    def _is_empty(self) -> bool:
+        try:
+            return not int(self._target.client.get_collection_stats(self._target.collection)["row_count"])
+        except call_errors():  # The caller reports the error that has led here.
+            return False
 
     def _finds_unfinished(self) -> bool:
         try:
@@ -174,9 +185,6 @@ class TableImport:
             return bool(self.plan.proposal.key_name)
         return self.plan.replaces_rows
 
-    def _count_added(self, stored_key_count: int) -> int:
-        return self._row_count - self.plan.keys.repeated_count - stored_key_count if self._upserts else self._row_count
-
     def _count(self, schema: CollectionSchema) -> RowCounts | None:
         if self._target.row_security.get("rls_principal"):
             return None  # Its policies may hide rows.
@@ -185,12 +193,12 @@ class TableImport:
         replaced = key_count = stored.count_keys(keys) if total and self._upserts else 0
         if 0 < key_count < total:  # Inserts may have stored a key several times, and an upsert replaces all its rows.
             replaced = stored.count(keys)
-        return RowCounts(self._count_added(key_count), replaced, max(0, total - replaced))
+        return RowCounts(self._row_count - key_count, replaced, max(0, total - replaced))
 
     def _find_others(self, schema: CollectionSchema) -> RowCounts:
         self._others = others = OtherRows(schema, self._target.row_security)
-        others.find(self._target.client, self.plan.keys.distinct, self.plan.list_skipped_keys())
-        return RowCounts(self._count_added(others.shared_count), others.shared_count, others.count)
+        others.find(self._target.client, self.plan.keys.distinct)
+        return RowCounts(self._row_count - others.shared_count, others.shared_count, others.count)
 
     def _require_deletion(self) -> None:
         assert self._others is not None
@@ -205,31 +213,39 @@ class TableImport:
                 raise refuse_deletion(f"rows cannot be deleted: {describe_error(error)}") from error
 
     def create(self) -> None:
-        """Create the collection if it is new, or finish what a killed import has begun."""
-        target, proposal = self._target, self.plan.proposal
-        if target.schema is not None:
-            if self._is_unfinished:
-                finish_collection(target.client, target.schema, self._proposed)
+        """Create the collection if it is new. Else finish what a killed import has begun, and record a stated key."""
+        target = self._target
+        if target.schema is None:
+            create_proposed(target.client, self.plan.proposal, self.plan.guesses, self._reporter)
             return
-        try:
-            create_proposed(target.client, proposal, self._choices.guesses, self._reporter)
-        except UnavailableModelError as error:
-            if not self.plan.is_model_guessed(proposal):
-                raise
-            self._reporter.note(describe_fallback(error.message, proposals.MODEL))
-            english = msgspec.structs.replace(proposal, model="")
-            create_proposed(target.client, english, self._choices.guesses, self._reporter)
+        if self._is_unfinished:
+            finish_collection(target.client, target.schema, self._proposed)
+        if self.plan.states_key and GUESSED_KEY_PROPERTY in target.properties:
+            try:
+                target.client.drop_collection_properties(target.collection, [GUESSED_KEY_PROPERTY])
+            except call_errors() as error:
+                self._reporter.note(f"Later imports must state the key again: {describe_error(error)}")
+
+    @cached_property
+    def _request_options(self) -> tuple[str, ...]:
+        keeps_hidden = DYNAMIC_FIELD_NAME in self.plan.proposal.fields and self._target.server.accepts_hidden_keys()
+        return (*self.plan.supplied.options, *[KEEP_HIDDEN_KEYS] * keeps_hidden)
 
     def write(self, on_faults: OnFaults) -> Outcome:
         """Write the valid rows, and only then delete the others. `on_faults` receives the invalid and refused ones."""
         server, plan = ResendingServer(self._target.client, self._reporter), self.plan
         schema = self._target.schema or self._target.server.describe(self._target.collection)[0]
         sent_keys = TableKeys(plan.proposal)
+        left_out: set[str] = set()
 
         def read_rows() -> Iterator[FittedRows]:
             for rows in fit_sources(plan.table.sources, plan.proposal, on_faults):
                 if self._others is not None:
                     sent_keys.add(rows.batch)
+                if DYNAMIC_FIELD_NAME in plan.proposal.fields and KEEP_HIDDEN_KEYS not in self._request_options:
+                    visible, hidden = without_hidden_keys(rows.batch, [field.name for field in schema.fields])
+                    rows = rows._replace(batch=visible)
+                    left_out.update(hidden)
                 yield rows
 
         with self._reporter.progress("Writing", self._row_count) as progress:
@@ -243,6 +259,10 @@ class TableImport:
                 written = self._write_embedded(server, schema, read_rows(), progress, on_faults)
             else:
                 written = self._write_plain(server, read_rows(), progress)
+        for key in sorted(left_out):
+            self._reporter.note(
+                warning(f"The dynamic key {key} is left out: a field hides it, which this server refuses.")
+            )
         if self._others is not None and self._others.count:
             if written.row_count != self._row_count or not sent_keys.values.equals(plan.keys.values):
                 raise BadRowsError("the table has changed since it was checked, so no row was deleted: import it again")
@@ -254,6 +274,7 @@ class TableImport:
         target, options = self._target, self._options
         # A bulk import cannot skip a refused text, and its job may commit after its command was killed.
         needs_requests = options.deletes_others or options.may_race or (options.skips_bad_rows and is_embedded)
+        needs_requests |= self.plan.table.found.may_hide_keys
         is_new_and_local = target.schema is None and target.local_store is not None
         return is_new_and_local and self._row_count >= BULK_IMPORT_ROWS_MIN and not needs_requests
 
@@ -265,7 +286,7 @@ class TableImport:
                 count += rows.batch.num_rows
                 progress(count)
 
-        target, options = self._target, self.plan.supplied.options
+        target, options = self._target, self._request_options
         return write_table(
             target.client,
             target.collection,
@@ -290,7 +311,7 @@ class TableImport:
             schema,
             {"collection_name": self._target.collection, **self._target.row_security},
             upsert=self._upserts,
-            options=self.plan.supplied.options,
+            options=self._request_options,
             vectors=vectors,
             on_refused=on_faults if self._options.skips_bad_rows else None,
         )
@@ -310,7 +331,7 @@ class TableImport:
         has_own_vectors = not supplied.names.isdisjoint(embedding_functions(schema))
         if self._others is None or not self._others.shared_count or has_own_vectors:
             return None
-        options = self._plan_supply(schema).plan_kept_vectors(supplied.options)
+        options = self._plan_supply(schema).plan_kept_vectors(self._request_options)
         if options is None:
             self._reporter.note("Every text is embedded again, since the server takes no vectors from this user.")
             return None
@@ -355,8 +376,3 @@ def _refuse_guesses(table: Table, others: OtherRows) -> None:
         for note in map(as_note, source.notes):
             if note.kind is NoteKind.DOUBTFUL_ROWS and others.count:
                 raise refuse_deletion(f"{deletion}, and {source.path} may be misread: ", note)
-            if note.kind is NoteKind.CHOSEN_SHEET and others.count > GUESSED_DELETION_SHARE_MAX * others.stored_count:
-                choice = word(note, lambda _: "")
-                raise refuse_deletion(
-                    f"{deletion}, and of {source.path}, {choice}. Name the sheet with ", Option("sheet")
-                )

@@ -9,6 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.counts import count_of
+from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.schema.proposal import Proposal
 
 
@@ -40,12 +41,14 @@ class TableKeys:
         """The number of rows whose key an earlier row has."""
         return len(self.values) - len(self.distinct)
 
-    def describe_repeats(self) -> str:
-        """Return their number with an example, which must exist."""
+    def describe_repeats(self) -> Note:
+        """Return their number with an example, which must exist, and the remedy."""
         keys, counts = pc.value_counts(self.values).flatten()
         example = keys.filter(pc.greater(counts, 1))[0].as_py()
         verb = "repeats" if self.repeated_count == 1 else "repeat"
-        return f"{count_of(self.repeated_count, 'row')} {verb} the key {self.name} of another, such as {example!r}"
+        problem = f"{count_of(self.repeated_count, 'row')} {verb} the key {self.name} of another, such as {example!r}"
+        advice = Advice(", or fill a new collection with another ", Option("key"))
+        return Note(f"{problem}. Nothing was written. Keep one row of each key", advice)
 
     def find_first_repeat(self) -> int:
         """Return the position of the first row whose key an earlier row has."""

@@ -8,25 +8,27 @@ from dataclasses import dataclass, field
 import msgspec
 import pyarrow as pa
 
-from elanus.exchange.notes import Note, Option, warning
+from elanus.exchange.notes import Note, Option
 from elanus.exchange.readers.file_readers import TableSource
 from elanus.exchange.reporter import Progress
 from elanus.exchange.schema import model_choice
 from elanus.exchange.schema.adaptation import adapt_proposal, require_columns
 from elanus.exchange.schema.analyzer_choice import is_foreign
 from elanus.exchange.schema.column_matching import describe_matches
+from elanus.exchange.schema.decimal_marks import choose_decimals
 from elanus.exchange.schema.inference import FieldChoices, TextColumns, propose
+from elanus.exchange.schema.key_choice import describe_guessed_key, names_key
 from elanus.exchange.schema.model_choice import Model, describe_destination, describe_multilingual
 from elanus.exchange.schema.proposal import Proposal, ProposalError, fit_extra_words
 from elanus.exchange.schema.proposal_notes import notes_on
 from elanus.exchange.schema.survey import SurveyResult, has_proved, sample_embedded
 from elanus.exchange.stored_state import embedding_functions
 from elanus.exchange.tables.new_collection import Guesses
-from elanus.exchange.tables.row_checks import OnFaults, RowCheck, check_rows, fitted_batches
+from elanus.exchange.tables.row_checks import BadRowsError, OnFaults, RowCheck, check_rows, fitted_batches
 from elanus.exchange.tables.supplied_fields import SuppliedFields
 from elanus.exchange.tables.table_keys import TableKeys
 from elanus.exchange.tables.target import TargetFacts
-from elanus.exchange.values.value_parsing import convert
+from elanus.exchange.values.value_parsing import DECIMAL_MARKS
 from elanus.model.schema import CollectionSchema
 from elanus.wire.proto.own_options import KEEP_KEYS
 
@@ -44,6 +46,8 @@ class TableChoices:
     spelling: tuple[str, ...] = ()
     """The decimal mark and the order of dates."""
     has_later_types: bool = True
+    states_key: bool = False
+    """Whether an option says that the key's column identifies the rows."""
 
     @property
     def guesses(self) -> Guesses:
@@ -76,6 +80,10 @@ class Table:
             layout=choices.layout,
             existing=existing,
         )
+        decimal = next((mark for mark in DECIMAL_MARKS if mark in choices.spelling), proposal.decimal)
+        proposal = msgspec.structs.replace(proposal, decimal=decimal)
+        if existing is None:
+            proposal = choose_decimals(proposal, self.found)
         if not choices.model:
             may_choose = proposal.embed and choices.declared is None
             if may_choose and is_foreign(sample_embedded(proposal, self.found)):
@@ -89,11 +97,16 @@ class Table:
         self, proposal: Proposal, choices: TableChoices, schema: CollectionSchema, supplied: Collection[str] = ()
     ) -> Proposal:
         """Adapt a proposal to the existing collection, taking the `supplied` fields from the table."""
-        if choices.declared is not None:
-            return adapt_proposal(schema, proposal, supplied=supplied)
-        is_of_programs = not any(source.is_text for source in self.sources)
-        columns = self.found.table_columns
-        return adapt_proposal(schema, proposal, keeps_names=is_of_programs, supplied=supplied, columns=columns)
+        is_inferred = choices.declared is None
+        adapted = adapt_proposal(
+            schema,
+            proposal,
+            keeps_names=is_inferred and not any(source.is_text for source in self.sources),
+            supplied=supplied,
+            columns=self.found.table_columns if is_inferred else None,
+            widths={name: column.usual_width for name, column in self.found.columns.items()},
+        )
+        return choose_decimals(adapted, self.found)
 
     def read_keys(self, proposal: Proposal, choices: TableChoices, schema: CollectionSchema) -> Iterator[pa.Array]:
         """Yield the values of the existing collection's key, if the table has it, even if the keys are automatic."""
@@ -130,6 +143,8 @@ class TablePlan:
             can_replace=self.replaces_rows,
         )
         self.notes += [*supplied.notes, *filter(None, more_notes)]
+        if self.guesses.key:
+            self.notes.append(describe_guessed_key(self.key_column))
         self.keys = TableKeys(self.proposal)
         """Filled by `check`, unless the first reading has proved that they are distinct."""
 
@@ -139,7 +154,7 @@ class TablePlan:
         may_refuse_words = not facts.has_functions or (proposal.has_placeholder and not facts.is_elanus)
         if may_refuse_words and self._choices.guesses.words and proposal.has_vectors:
             proposal = proposal.without_words()
-        if self.is_model_guessed(proposal):
+        if self._is_model_guessed(proposal):
             notes.append(describe_multilingual(proposal.collection))
         if proposal.embed:
             notes.append(describe_destination(proposal.model_parameters))
@@ -148,7 +163,7 @@ class TablePlan:
 
     def _fit_to_collection(self, proposal: Proposal, schema: CollectionSchema) -> tuple[Proposal, list[str]]:
         adapted = self.table.adapt(proposal, self._choices, schema, self.supplied.names)
-        if self.is_model_guessed(proposal):
+        if self._is_model_guessed(proposal):
             adapted = msgspec.structs.replace(adapted, model="")
         functions = [one for name, one in embedding_functions(schema).items() if name not in self.supplied.names]
         defaults = {field.name for field in schema.fields if field.default is not None}
@@ -161,9 +176,31 @@ class TablePlan:
         notes = describe_matches(schema, names, self.table.found.table_columns, is_declared=is_declared)
         return adapted, notes + [describe_destination(function.params) for function in functions]
 
-    def is_model_guessed(self, proposal: Proposal) -> bool:
-        """Return whether the import has chosen the proposal's model for its language."""
+    def _is_model_guessed(self, proposal: Proposal) -> bool:
         return bool(proposal.model) and not self._choices.model and self._choices.declared is None
+
+    @property
+    def key_column(self) -> str:
+        """The column that fills the key, or ""."""
+        name = self.proposal.key_name
+        return name and (self.proposal.fields[name].source or name)
+
+    @property
+    def has_row_numbers(self) -> bool:
+        """Whether the keys only number a matrix's rows, and no option says that they identify them."""
+        are_numbers = any(source.row_number_column == self.key_column != "" for source in self.table.sources)
+        return are_numbers and not self._choices.states_key
+
+    @property
+    def states_key(self) -> bool:
+        """Whether an option or the column's name states the key."""
+        is_stated = self._choices.states_key or (names_key(self.key_column) and not self.has_row_numbers)
+        return bool(self.key_column) and is_stated
+
+    @property
+    def guesses(self) -> Guesses:
+        """What the import has chosen for a new collection."""
+        return self._choices.guesses._replace(key=self.schema is None and bool(self.key_column) and not self.states_key)
 
     @property
     def replaces_rows(self) -> bool:
@@ -173,25 +210,16 @@ class TablePlan:
         return not self.schema.primary.auto_id or KEEP_KEYS in self.supplied.options
 
     def check(self, progress: Progress, on_faults: OnFaults = lambda _: None) -> RowCheck:
-        """Find the invalid rows and the `keys`. `on_faults` receives the former, and may raise."""
+        """Find the invalid rows and the `keys`. `on_faults` receives the former, and may raise.
+
+        Raises BadRowsError if a key repeats, since one of its rows would be lost.
+        """
         found, sources = self.table.found, self.table.sources
         is_inferred = self.schema is None and self._choices.declared is None and self._choices.layout == FieldChoices()
         if is_inferred and has_proved(found, self.proposal, sources):
             return RowCheck(found.row_count)
-        return check_rows(sources, self.proposal, progress, self.keys.add, on_faults)
-
-    def list_skipped_keys(self) -> pa.Array:
-        """Return the keys of the rows that were taken for units or totals, whose stored rows must stay."""
-        name = self.proposal.key_name
-        if not name:
-            return pa.nulls(0)
-        key = self.proposal.fields[name]
-        cells = pa.array([row.get(key.source or name) for row in self.table.found.skipped_rows], pa.large_string())
-        return convert(key.data_type, cells, self.proposal.spelling).values.drop_null() if len(cells) else cells
-
-    def describe_repeats(self, *, is_upsert: bool) -> list[str]:
-        """Return a warning if `check` has found repeated keys."""
-        if not self.keys.repeated_count:
-            return []
-        outcome = "only the last row of each key is kept" if is_upsert else "they are inserted all the same"
-        return [warning(f"{self.keys.describe_repeats()}; {outcome}")]
+        checked = check_rows(sources, self.proposal, progress, self.keys.add, on_faults)
+        if self.keys.repeated_count:
+            row = f"row {self.keys.find_first_repeat()}, column {self.keys.name}: " if sources[0].is_literal else ""
+            raise BadRowsError(Note(row, self.keys.describe_repeats()))
+        return checked

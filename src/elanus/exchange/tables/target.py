@@ -52,6 +52,11 @@ class ImportTarget:
             return None
         return self.server.describe(self.collection)[0]
 
+    @cached_property
+    def properties(self) -> Mapping[str, str]:
+        """Those of the existing collection, before the import."""
+        return dict(self.client.describe_collection(self.collection).get("properties", {}))
+
     def confirm_key(self, columns: Sequence[str], choice: str) -> None:
         """Let the column that the user has chosen as the key fill the key, although its name is ambiguous."""
         if self.schema is not None:

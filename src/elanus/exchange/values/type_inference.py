@@ -1,7 +1,7 @@
 """Infers column types from all rows: a type is proposed only if every value has it.
 
-Some texts are ambiguous (1.234, 01/02/2024). Other values in the same files resolve that; if none does, the error asks
-the user to decide and shows the line and the value.
+Some texts are ambiguous. The other numbers of its own column decide 1.234, and any date of the table decides
+01/02/2024. If none does, the error asks the user to decide, and shows the line and the value.
 """
 
 from __future__ import annotations
@@ -20,7 +20,16 @@ import pyarrow.compute as pc
 from elanus.exchange.errors import UnreadableError
 from elanus.exchange.notes import Advice, Note, Option
 from elanus.exchange.values.lossy_values import AmbiguousValue, LossyValues
-from elanus.exchange.values.value_parsing import ERROR_CELL, DateOrder, ParseConventions, convert, exact_doubles
+from elanus.exchange.values.value_parsing import (
+    DECIMAL_MARKS,
+    ERROR_CELL,
+    QUANTITY,
+    DateOrder,
+    ParseConventions,
+    ParsedColumn,
+    convert,
+    exact_doubles,
+)
 from elanus.exchange.values.vector_inference import VECTOR_NUMBERS_MIN as VECTOR_NUMBERS_MIN
 from elanus.exchange.values.vector_inference import VectorSurvey
 from elanus.model.types import DataType
@@ -32,7 +41,6 @@ SAMPLE_TEXTS_MAX, _SAMPLE_TEXTS_PER_CHUNK, _SAMPLE_CHARACTERS = 1024, 128, 200
 _SAMPLE_DOCUMENT_BYTES: Final = 2048
 KEY_NAME: Final = re.compile(r"_?(id|key|pk|uuid|guid)|.*(_id|Id|ID|_key| id)", re.ASCII)
 """Column names that suggest a primary key."""
-_DECIMALS: Final = (".", ",")
 _ORDERS: Final = (DateOrder.DAY_FIRST, DateOrder.MONTH_FIRST)
 _ELEMENTS: Final = (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.VARCHAR)
 """The array element types. Lists of anything else, such as objects, become JSON."""
@@ -41,26 +49,19 @@ _DOUBLE_EXACT_MAX: Final = 1 << 53
 _DATE_NAME: Final = re.compile(r"date|datum|time|born|created|updated|released|published|_(at|on)$", re.IGNORECASE)
 _DATE_SERIAL: Final = re.compile(r"[2-5]\d{4}([.,]\d+)?")
 """The days since 1900 by which a spreadsheet stores the years 1954 to 2064."""
-_QUANTITY: Final = (
-    r"^[-+(~<>≈]?\s?(?:[A-Z]{0,3}\p{Sc}|[A-Z]{3}\s|USD|EUR|GBP|CHF|kr\.?)?\s?[-+(]?"
-    r"(?:\d+(?:[.,'\p{Zs}]\d{2,3})*(?:[.,]\d+)?|\.\d+)\p{Zs}?(?:\p{Sc}|%|°?\pL{1,3}\.?|[.,]?-)?\)?$"
-)
-"""A number that may have a currency, a unit, leading zeros, or an accountant's parentheses."""
 _HOPELESS: Final = 100
 """A type that has matched no value is abandoned after this many mismatches."""
 
 Interpretation = tuple[DataType, ParseConventions]
 _INTERPRETATIONS: Final[tuple[Interpretation, ...]] = (
     (DataType.BOOL, ParseConventions()),
-    *((kind, ParseConventions(decimal)) for kind in (DataType.INT64, DataType.DOUBLE) for decimal in _DECIMALS),
+    *((kind, ParseConventions(decimal)) for kind in (DataType.INT64, DataType.DOUBLE) for decimal in DECIMAL_MARKS),
     *((DataType.TIMESTAMPTZ, ParseConventions(dates=order)) for order in _ORDERS),
     (DataType.JSON, ParseConventions()),
 )
-_RIVALS: Final = tuple(
-    ((kind, one), (kind, other))
-    for kind in (DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ)
-    for (_, one), (_, other) in [[way for way in _INTERPRETATIONS if way[0] is kind]]
-)
+_RIVALS: Final = {
+    kind: [way for way in _INTERPRETATIONS if way[0] is kind] for kind in (DataType.DOUBLE, DataType.TIMESTAMPTZ)
+}
 """Pairs of interpretations that can give different values for the same text."""
 
 
@@ -100,8 +101,16 @@ class ColumnSurvey:
         self.has_null_elements = False
         """Whether any list contains a null."""
         self.wrong: dict[Interpretation, tuple[int, AmbiguousValue | None]] = dict.fromkeys(_INTERPRETATIONS, (0, None))
-        self.doubts: dict[tuple[Interpretation, Interpretation], AmbiguousValue] = {}
+        self.doubts: dict[DataType, AmbiguousValue] = {}
+        """A value that the `_RIVALS` of a type read differently. Of numbers, one with a comma is preferred."""
         self.retained: list[pa.Array] = []
+        """The values by which the column may be a key."""
+        self.has_points = False
+        """Whether its table's points are decimal, unless its own numbers or the user say otherwise."""
+        self.has_numeric_cells = False
+        """Whether a workbook has stored fractions in it, whose points are certainly decimal."""
+        self._decided_marks: set[str] = set()
+        """The decimal marks without which one of its numbers is none."""
         self.is_verbatim = False
         """The column is from a CSV file in the format of `elanus export`."""
         self.sample: list[str] = []
@@ -119,8 +128,16 @@ class ColumnSurvey:
         """The largest magnitude among typed integers, also those inside lists."""
 
     # --- collecting -------------------------------------------------------------------------------------------------
-    def see(self, array: pa.Array, lines: npt.NDArray[np.int64], *, is_text: bool, is_json: bool = False) -> None:
-        """Add a chunk of a `TableSource` to the statistics."""
+    def see(
+        self,
+        array: pa.Array,
+        lines: npt.NDArray[np.int64],
+        *,
+        is_text: bool,
+        is_json: bool = False,
+        vectors: pa.Array | None = None,
+    ) -> None:
+        """Add a chunk of a `TableSource` to the statistics. `vectors` are those of the chunk for this column."""
         present = array.drop_null()
         self.has_nulls |= len(present) < len(array)
         self.examples += [_shown(value) for value in present[: EXAMPLES - len(self.examples)].to_pylist()]
@@ -132,10 +149,16 @@ class ColumnSurvey:
         if not len(present):
             return
         lines = lines[np.asarray(array.is_valid())]
-        self.vectors.see(present, lines, is_text=is_text)
+        if vectors is None:
+            self.vectors.see(present, lines, is_text=is_text)
+        else:
+            self.vectors.see_plain(vectors.drop_null(), lines, is_text=is_text)
         if pa.types.is_large_string(array.type):
             self.has_strings |= is_json
-            self._try_ways(present, lines)
+            if vectors is None:
+                self._try_ways(present, lines)
+            else:
+                self._see_documents(present, lines)
             self._see_texts(present, lines)
         if not is_text:
             self.types.add(array.type)
@@ -174,7 +197,7 @@ class ColumnSurvey:
             position = pc.index(pc.match_substring_regex(present, ERROR_CELL), True).as_py()
             if position >= 0:
                 self._first_error_cell = AmbiguousValue(int(lines[position]), present[position].as_py())
-        positions = np.flatnonzero(np.asarray(pc.match_substring_regex(present, _QUANTITY)))
+        positions = np.flatnonzero(np.asarray(pc.match_substring_regex(present, QUANTITY)))
         self._quantity_count += len(positions)
         if len(positions) and self._first_quantity is None:
             self._first_quantity = AmbiguousValue(int(lines[positions[0]]), present[positions[0]].as_py())
@@ -196,13 +219,33 @@ class ColumnSurvey:
             else:
                 self._lossy.see(present, lines, way, found)
             self.has_nulls |= not is_wrong.any() and found.values.null_count > 0
-        for one, other in _RIVALS:
-            if (one, other) not in self.doubts and one in results and other in results:
-                both = pa.array(results[one].is_valid & results[other].is_valid)
-                differ = pc.and_(both, pc.fill_null(pc.not_equal(results[one].values, results[other].values), False))
-                if pc.any(differ).as_py():
-                    position = pc.index(differ, True).as_py()
-                    self.doubts[one, other] = AmbiguousValue(int(lines[position]), present[position].as_py())
+        for kind, ways in _RIVALS.items():
+            if all(way in results for way in ways):
+                self._compare_rivals(kind, [results[way] for way in ways], present, lines)
+
+    def _compare_rivals(
+        self, kind: DataType, readings: Sequence[ParsedColumn], present: pa.Array, lines: npt.NDArray[np.int64]
+    ) -> None:
+        one, other = readings
+        differ = np.asarray(pc.fill_null(pc.not_equal(one.values, other.values), False))
+        if kind is DataType.DOUBLE:
+            is_decisive = one.is_valid != other.is_valid
+            marked = zip(DECIMAL_MARKS, readings, strict=True)
+            self._decided_marks |= {mark for mark, reading in marked if reading.is_valid[is_decisive].any()}
+            with_comma = differ & np.asarray(pc.match_substring(present, ","))
+            if with_comma.any() and not self._has_doubtful_comma:
+                self.doubts.pop(kind, None)
+                differ = with_comma
+        if kind not in self.doubts and differ.any():
+            position = int(np.argmax(differ))
+            self.doubts[kind] = AmbiguousValue(int(lines[position]), present[position].as_py())
+
+    def _see_documents(self, present: pa.Array, lines: npt.NDArray[np.int64]) -> None:
+        """Do as `_try_ways`, for strings that are known to be JSON lists."""
+        self.has_text = True
+        for way, (count, first) in self.wrong.items():
+            if way[0] is not DataType.JSON:
+                self.wrong[way] = count + len(present), first or AmbiguousValue(int(lines[0]), present[0].as_py())
 
     # --- inference --------------------------------------------------------------------------------------------------
     @property
@@ -213,25 +256,38 @@ class ColumnSurvey:
     def _fits(self, way: Interpretation) -> bool:
         return self.wrong[way][0] == 0
 
-    def votes(self) -> set[str]:
-        """Return the decimal marks and date orders that parse more of this column than their alternative."""
-        found: set[str] = set()
-        for one, other in _RIVALS[1:] if self.count else ():  # skip INT64: integers also parse as DOUBLE
-            for way, rival in ((one, other), (other, one)):
-                count = self.wrong[way][0]
-                if count < self.wrong[rival][0] and 2 * count <= self.count:
-                    found.add(way[1].dates if way[0] is DataType.TIMESTAMPTZ else way[1].decimal)
-        return found
+    @property
+    def _has_doubtful_comma(self) -> bool:
+        return DataType.DOUBLE in self.doubts and "," in self.doubts[DataType.DOUBLE].value
+
+    def vote(self, kind: DataType) -> ParseConventions | None:
+        """Return the one of a type's `_RIVALS` that parses most of this column, and more than the other."""
+        best, worst = sorted(_RIVALS[kind], key=lambda way: self.wrong[way][0])
+        count = self.wrong[best][0]
+        return best[1] if count < self.wrong[worst][0] and 2 * count <= self.count else None
 
     def doubt(self, kind: DataType) -> AmbiguousValue | None:
         """Return an ambiguous value of this type, if the whole column parses both ways."""
-        for (one, other), doubt in self.doubts.items():
-            if one[0] is kind and self._fits(one) and self._fits(other):
-                return doubt
-        return None
+        return self.doubts.get(kind) if all(map(self._fits, _RIVALS.get(kind, ()))) else None
+
+    def choose_decimal(self, requested: str) -> str:
+        """Return the column's decimal mark, or "" if it has a number with two readings and nothing decides."""
+        if self.has_numeric_cells:
+            return "."
+        if self.is_verbatim:  # An export's numbers have no comma, and another program may have saved a file like it.
+            return (requested or ".") if self._has_doubtful_comma or "," in self._decided_marks else "."
+        if len(self._decided_marks) == 1:
+            return min(self._decided_marks)
+        if DataType.DOUBLE not in self.doubts:
+            return (self.vote(DataType.DOUBLE) or ParseConventions()).decimal
+        is_plain = self.has_points and not (self._has_doubtful_comma or self._decided_marks)
+        return requested or ("." if is_plain else "")
 
     def found(self, spelling: ParseConventions) -> ColumnType:
-        """Return the column's type under these parsing conventions."""
+        """Return the column's type. The decimal mark of `spelling` is the user's for ambiguous columns, or empty."""
+        if self.is_verbatim and self._has_doubtful_comma and not spelling.decimal and self.doubt(DataType.DOUBLE):
+            return ColumnType(DataType.VARCHAR, note=f"{self.name} is text: {self.doubts[DataType.DOUBLE]}")
+        spelling = spelling._replace(decimal=self.choose_decimal(spelling.decimal) or ".")
         found = self._found_typed(spelling) if self.types else self._found_in_text(spelling)
         kind = found.data_type
         if kind not in (DataType.VARCHAR, DataType.JSON, DataType.ARRAY):
@@ -357,30 +413,23 @@ def _shown(value: Any) -> str:
     return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
 
 
-def choose_spelling(columns: Iterable[ColumnSurvey], requested: Sequence[str], *, has_commas: bool) -> ParseConventions:
-    """Choose the decimal mark and date order from the user's options (`requested`), or else from the data.
+def choose_spelling(columns: Iterable[ColumnSurvey], requested: Sequence[str]) -> ParseConventions:
+    """Return the decimal mark among the user's options (`requested`), if any, and their date order or the table's.
 
-    `has_commas` means that the separator is a comma, so the decimal mark defaults to a point. Raises UnreadableError,
-    naming a value, if the choice is ambiguous.
+    Raises UnreadableError, naming a value, if the date order is ambiguous.
     """
     seen = [column for column in columns if not column.is_verbatim]
-    votes = Counter(vote for column in seen for vote in column.votes())
-    chosen: list[str] = []
-    for choices, kind, option in (
-        (_DECIMALS, DataType.DOUBLE, "decimal"),
-        (_ORDERS, DataType.TIMESTAMPTZ, "dates"),
-    ):
-        named = [one for one in choices if one in requested]
-        doubts = [(column.name, doubt) for column in seen if (doubt := column.doubt(kind)) is not None]
-        is_clear = named or any(votes[one] for one in choices) or (kind is DataType.DOUBLE and has_commas)
-        if doubts and not is_clear:
-            name, doubt = doubts[0]
-            raise UnreadableError(
-                Note(
-                    f"line {doubt.line}, column {name}: {doubt.value!r} can be read in two ways, and nothing else "
-                    "decides",
-                    Advice(". Pass ", Option(option, str(choices[0])), " or ", Option(option, str(choices[1]))),
-                )
-            )
-        chosen.append(named[0] if named else max(choices, key=lambda one: votes[one]))
-    return ParseConventions(chosen[0], DateOrder(chosen[1]))
+    votes = Counter(vote.dates for column in seen if (vote := column.vote(DataType.TIMESTAMPTZ)))
+    order = next((one for one in _ORDERS if one in requested), None)
+    for column in seen if order is None and not votes else ():
+        if doubt := column.doubt(DataType.TIMESTAMPTZ):
+            raise refuse_ambiguous(column.name, doubt, "dates", _ORDERS)
+    decimal = next((mark for mark in DECIMAL_MARKS if mark in requested), "")
+    return ParseConventions(decimal, order or max(_ORDERS, key=votes.__getitem__))
+
+
+def refuse_ambiguous(column: str, doubt: AmbiguousValue, option: str, choices: Sequence[str]) -> UnreadableError:
+    """Return the error that asks for one of two values of an option."""
+    problem = f"line {doubt.line}, column {column}: {doubt.value!r} can be read in two ways, and nothing else decides"
+    one, other = (Option(option, str(choice)) for choice in choices)
+    return UnreadableError(Note(problem, Advice(". Pass ", one, " or ", other)))

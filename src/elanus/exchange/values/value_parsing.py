@@ -28,7 +28,7 @@ class DateOrder(StrEnum):
 
 
 class ParseConventions(NamedTuple):
-    """A file's conventions for numbers and dates."""
+    """A column's conventions for numbers and dates."""
 
     decimal: str = "."
     dates: DateOrder = DateOrder.DAY_FIRST
@@ -45,10 +45,12 @@ ABSENT: Final = ("", "na", "n/a", "#n/a", "nan", "null", "none", "nil", "-", "--
 """Lower-case markers that mean null in a column that is not text."""
 ERROR_CELL: Final = r"^(?:#[\p{Lu}¡¿][\p{Lu}/0_ ]*[!?]|#N/?[ADV]|#{3,}|Err:\d{3})$"
 """What a spreadsheet shows for a failed formula, in any language: #DIV/0!, #WERT!, #NAME?, Err:502."""
-FORMULA_START: Final = r"'*[=+\-@\t\r]"
-"""The start of a string that a spreadsheet would run as a formula, or that looks like such a string after masking."""
-MASKED_FORMULA: Final = f"^'({FORMULA_START})"
-"""Such a string in a CSV file, where one more apostrophe masks it."""
+DECIMAL_MARKS: Final = (".", ",")
+QUANTITY: Final = (
+    r"^[-+(~<>≈]?\s?(?:[A-Z]{0,3}\p{Sc}|[A-Z]{3}\s|USD|EUR|GBP|CHF|kr\.?)?\s?[-+(]?"
+    r"(?:\d+(?:[.,'\p{Zs}]\d{2,3})*(?:[.,]\d+)?|\.\d+)\p{Zs}?(?:\p{Sc}|%|°?\pL{1,3}\.?|[.,]?-)?\)?$"
+)
+"""A number that may have a currency, a unit, leading zeros, or an accountant's parentheses."""
 _TRUTHS: Final = {"true": True, "yes": True, "false": False, "no": False}
 _BLANKS: Final = " \t\r\n\v\f\0\u00a0\ufeff\u200b"
 _GROUPED: Final = (
@@ -105,8 +107,7 @@ def trim(texts: pa.Array) -> pa.Array:
 def convert(kind: DataType, texts: pa.Array, spelling: ParseConventions) -> ParsedColumn:
     """Parse trimmed texts as values of a field type. Types not handled here stay texts, which `write` parses."""
     if kind.is_string or kind is DataType.GEOMETRY:
-        unmasked = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1")
-        return ParsedColumn(unmasked, np.ones(len(texts), np.bool_))
+        return ParsedColumn(texts, np.ones(len(texts), np.bool_))
     if kind in (DataType.JSON, DataType.ARRAY, DataType.SPARSE_FLOAT_VECTOR):
         return documents(texts)
     texts = _plain(texts)
@@ -299,10 +300,7 @@ def flag_rows(lists: pa.Array, is_flagged: Mask) -> Mask:
 def documents(texts: pa.Array, *, is_any: bool = False, is_verbatim: bool = False) -> ParsedColumn:
     """Validate JSON objects and arrays, or with `is_any` all JSON values, and return them as texts."""
     texts = pc.if_else(pc.equal(texts, "null"), texts, _present(texts)) if is_verbatim else _present(texts)
-    if is_any:
-        texts, is_valid = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1"), np.ones(len(texts), np.bool_)
-    else:
-        is_valid = _matches(texts, r"^[\[{]")
+    is_valid = np.ones(len(texts), np.bool_) if is_any else _matches(texts, r"^[\[{]")
     for position in np.flatnonzero(is_valid & np.asarray(texts.is_valid())).tolist():
         try:
             _ANY.decode(texts[position].as_py())

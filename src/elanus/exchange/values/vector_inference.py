@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from typing import Final
 
+import msgspec
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
@@ -31,6 +32,25 @@ _ABBREVIATED: Final = r"^\D{0,10}[\[(][^a-df-z]*\d,?\s+\.\.\.,?\s+-?\d"
 _WORTH_PARSING: Final = r"^\[|(?s:\d\.\d.*){4}"
 """In a column with another name, only texts in square brackets or with several fractions can be vectors."""
 _LARGE_INTEGER: Final = r"(?:^|[\[{( ,])-?\d{8,}(?:$|[\]}) ,])"
+_PLAIN_MAGNITUDE_MAX: Final = 10**7
+"""Below it, no number is a `_LARGE_INTEGER`."""
+_NUMBERS: Final = msgspec.json.Decoder(list[float] | None)
+
+
+def parse_plain_vectors(texts: pa.Array) -> pa.Array | None:
+    """Return float32 lists if all strings are JSON lists of several small numbers, as programs write vectors.
+
+    It is several times as fast as `convert`, which reads all other spellings.
+    """
+    if texts.type != pa.large_string() or not pc.all(pc.starts_with(texts, "[")).as_py():
+        return None
+    try:
+        rows = list(map(_NUMBERS.decode, texts.fill_null("null").cast(pa.large_binary()).to_pylist()))
+    except msgspec.DecodeError:
+        return None
+    lists = pa.array(rows, pa.large_list(pa.float32()))
+    is_long = pc.min(pc.list_value_length(lists)).as_py() >= VECTOR_NUMBERS_MIN
+    return lists if is_long and np.abs(_numbers(lists)).max() < _PLAIN_MAGNITUDE_MAX else None
 
 
 class VectorSurvey:
@@ -68,6 +88,12 @@ class VectorSurvey:
             self._see_lists(present, lines)
         elif self._is_named and present.type == pa.large_list(pa.string()):
             self._see_texts(pc.binary_join(present, ",").cast(pa.large_string()).fill_null("?"), lines)
+
+    def see_plain(self, lists: pa.Array, lines: npt.NDArray[np.int64], *, is_text: bool) -> None:
+        """Like `see`, for what `parse_plain_vectors` has returned."""
+        self._count += len(lists)
+        self._are_bracketed &= is_text
+        self._see_lists(lists, lines)
 
     def _see_texts(self, texts: pa.Array, lines: npt.NDArray[np.int64]) -> None:
         self._text_bytes += pc.sum(pc.binary_length(texts)).as_py()
@@ -118,7 +144,7 @@ class VectorSurvey:
         width = self.usual_width()
         if not width or self._too_large_line:
             return 0
-        if self.is_regular and (self._are_bracketed or (is_list and width >= VECTOR_NUMBERS_MIN)):
+        if self.is_regular and width >= VECTOR_NUMBERS_MIN and (self._are_bracketed or is_list):
             return width
         share_min = _NAMED_SHARE_MIN if self._is_named else _UNNAMED_SHARE_MIN
         return width if self._looks_like_vectors(width) and self._widths[width] >= share_min * self._count else 0

@@ -6,7 +6,7 @@ An import is one request, which continues if its client disconnects. Its progres
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, Final
@@ -16,8 +16,9 @@ import msgspec
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.http.application import HttpResponse
-from elanus.model.errors import RequestError
-from elanus.model.requests import ALL_PARTITIONS_PARAMETER, CollectionRequest, QueryRequest, Request
+from elanus.model.errors import NotPermittedError, RequestError
+from elanus.model.requests import ALL_PARTITIONS_PARAMETER, CollectionRequest, Consistency, QueryRequest, Request
+from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import encode
 from elanus.wire.console.jobs import Job, pages, size_bytes, started
 from elanus.wire.console.protocol import (
@@ -31,7 +32,7 @@ from elanus.wire.console.protocol import (
 )
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller
-from elanus.wire.rest.ddl import create_collection, flush
+from elanus.wire.rest.ddl import create_collection, drop_collection_properties, flush
 from elanus.wire.rpc_spec import internal_call, needs
 from elanus.wire.rpc_table import CALLS
 
@@ -49,7 +50,7 @@ async def propose(caller: RestCaller, body: FileBody) -> FileReview:
     """Read a file and return how it would be imported."""
 
     async def run(job: Job) -> FileReview:
-        return (await _read(caller, job, body)).review
+        return (await _read(caller, job, body, is_review=True)).review
 
     review: FileReview = await _as_importer(caller, body, body.collection_name, run, mutates=False)
     return review
@@ -59,7 +60,7 @@ async def import_file(caller: RestCaller, body: FileBody) -> Any:
     """Import a file. Raises RequestError before writing if a row is invalid and `skip_bad` is not set."""
 
     async def run(job: Job) -> ImportSummary:
-        plan = await _read(caller, job, body)
+        plan = await _read(caller, job, body, is_review=False)
         if plan.review.fault_count and not body.skip_bad:
             raise RequestError(
                 f"{plan.review.fault_count:,} rows cannot be imported, so nothing was written. Fix them, change the "
@@ -116,9 +117,35 @@ async def _as_importer(
     return await caller.make(call, request)
 
 
-async def _read(caller: RestCaller, job: Job, body: FileBody) -> ImportPlan:
-    schema = encode((await caller.describe(body)).schema) if body.collection_name else None
-    return msgspec.convert(await job.call("read_file", body, schema), ImportPlan)
+async def _read(caller: RestCaller, job: Job, body: FileBody, *, is_review: bool) -> ImportPlan:
+    if not body.collection_name:
+        return msgspec.convert(await job.call("read_file", body, None, is_review), ImportPlan)
+    described = await caller.describe(body)
+    plan = await job.call("read_file", body, encode(described), is_review)
+    await _check_replaced(caller, job, body)
+    return msgspec.convert(plan, ImportPlan)
+
+
+async def _check_replaced(caller: RestCaller, job: Job, body: FileBody) -> None:
+    """Show the job the stored rows that it asks for. Raises RequestError if they stop the import."""
+    database, name = caller.database_of(body), body.collection_name
+    strong = QueryRequest(database=database, collection=name, consistency=Consistency(ConsistencyLevel.STRONG))
+    while query := await job.call("next_query"):
+        condition, names, partitions = query
+        params = {} if partitions else {ALL_PARTITIONS_PARAMETER: "True"}
+        request = msgspec.structs.replace(
+            strong, filter=condition, output_fields=tuple(names), partitions=tuple(partitions), params=params
+        )
+        try:
+            page = await caller.perform("Query", request)
+        except ElanusError as error:
+            with suppress(NotPermittedError):
+                if not await caller.perform(
+                    "GetCollectionStatistics", CollectionRequest(database=database, collection=name)
+                ):
+                    return
+            raise RequestError(await job.call("describe_unread", error.message)) from error
+        await job.add_page(page)
 
 
 async def _write(caller: RestCaller, job: Job, plan: ImportPlan, database: str) -> ImportSummary:
@@ -127,6 +154,10 @@ async def _write(caller: RestCaller, job: Job, plan: ImportPlan, database: str) 
         if await caller.perform("HasCollection", CollectionRequest(database=database, collection=name)):
             raise RequestError(f"the collection {name} exists already: choose another name, or import into it")
         await create_collection(caller, msgspec.structs.replace(plan.collection, db_name=database))
+    if plan.dropped_properties:
+        with suppress(NotPermittedError):  # Later imports then have to state the key again.
+            keys = b.PropertyKeysBody(db_name=database, collection_name=name, property_keys=plan.dropped_properties)
+            await drop_collection_properties(caller, keys)
     described = await caller.describe(b.CollectionBody(db_name=database, collection_name=name))
     method = "Upsert" if plan.collection is None and plan.has_keys else "Insert"
     await job.call("begin_writes", encode(described.schema), method == "Upsert")

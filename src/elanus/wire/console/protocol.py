@@ -19,15 +19,18 @@ class FileBody(b.RowsBody, frozen=True, kw_only=True):
 
     With `collectionName`, the rows go into that existing collection, and replace rows with the same keys. Otherwise a
     collection is created from `proposal`, which has the members of `elanus import --schema` and is inferred by default.
-    Empty `encoding`, `separator`, `decimal` and `dates` are detected. `skipBad` leaves out invalid rows; without it,
-    one invalid row fails the import before anything is written.
+    `key`, `encoding`, `sheet`, `header`, `separator`, `decimal` and `dates` are that command's options. `skipBad`
+    leaves out invalid rows; without it, one invalid row fails the import before anything is written.
     """
 
     file_name: Annotated[str, Meta(min_length=1, max_length=255)]
     content: bytes
     collection_name: str = ""
     proposal: dict[str, Any] | None = None
+    key: str = ""
     encoding: str = ""
+    sheet: str | int = ""
+    header: str | int = ""
     separator: str = ""
     decimal: Literal["", ".", ","] = ""
     dates: Literal["", "day-first", "month-first"] = ""
@@ -61,6 +64,7 @@ class FileReview(b.Members, frozen=True, kw_only=True):
     """How a file would be imported. `rowCount` counts the valid rows, and `faults` describes the first invalid ones.
 
     `analyzers` lists the choices for the proposal's `analyzer`, and `suggestedAnalyzers` has one for each text field.
+    `guessedEncoding` is set if the review rests on that guess, which an import must confirm as its `encoding`.
     """
 
     proposal: dict[str, Any]
@@ -71,6 +75,7 @@ class FileReview(b.Members, frozen=True, kw_only=True):
     faults: list[str]
     analyzers: list[str] = []
     suggested_analyzers: dict[str, str] = {}
+    guessed_encoding: str = ""
 
 
 class ImportSummary(b.Members, frozen=True, kw_only=True):
@@ -105,6 +110,8 @@ class ImportPlan(msgspec.Struct, frozen=True):
     review: FileReview
     collection: b.CreateCollectionBody | None
     has_keys: bool
+    dropped_properties: list[str] = []
+    """What the existing collection no longer has to remember."""
 
 
 class WorkerRequest(msgspec.Struct, frozen=True):

@@ -47,7 +47,7 @@ from elanus.wire.convert.decode_fields import data_type_of, decode_fields, decod
 from elanus.wire.convert.schemas import decode_function, pairs
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import messages
-from elanus.wire.proto.own_options import KEEP_KEYS, KEEP_OUTPUTS, ON
+from elanus.wire.proto.own_options import KEEP_HIDDEN_KEYS, KEEP_KEYS, KEEP_OUTPUTS, ON
 from elanus.wire.proto.parse import parse
 
 _FIELDS_DATA: Final = 5
@@ -91,6 +91,7 @@ def _insert(request_name: str, data: bytes, database: str) -> InsertRequest:
         condition=_condition(message.write_condition) if is_upsert and message.HasField("write_condition") else None,
         keeps_keys=KEEP_KEYS in options and options[KEEP_KEYS] == ON,
         keeps_outputs=KEEP_OUTPUTS in options and options[KEEP_OUTPUTS] == ON,
+        keeps_hidden_keys=KEEP_HIDDEN_KEYS in options and options[KEEP_HIDDEN_KEYS] == ON,
     )
 
 

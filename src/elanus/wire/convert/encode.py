@@ -31,7 +31,14 @@ from elanus.wire.convert.schemas import fill_schema, set_pairs
 from elanus.wire.convert.system_info import deploy_mode, describe_build, describe_system
 from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
-from elanus.wire.proto.own_options import ACCEPTS_DYNAMIC_INPUTS, ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS, ON, SHORT_KEYS
+from elanus.wire.proto.own_options import (
+    ACCEPTS_DYNAMIC_INPUTS,
+    ACCEPTS_EXTRA_INPUTS,
+    APPLIES_PROMPTS,
+    KEEP_HIDDEN_KEYS,
+    ON,
+    SHORT_KEYS,
+)
 
 SERVER_VERSION: Final = "2.6.18"
 """The Milvus release that this server is compatible with. SDKs read it from Connect."""
@@ -315,7 +322,7 @@ def connected(identifier: int, is_cluster: bool) -> bytes:
     info.build_tags = SERVER_VERSION
     info.build_time, info.git_commit, info.go_version = describe_build()
     info.deploy_mode = deploy_mode(is_cluster)
-    for ability in (ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS, ACCEPTS_DYNAMIC_INPUTS):
+    for ability in (ACCEPTS_EXTRA_INPUTS, APPLIES_PROMPTS, ACCEPTS_DYNAMIC_INPUTS, KEEP_HIDDEN_KEYS):
         info.reserved[ability] = ON
     return _serialize(message)
 

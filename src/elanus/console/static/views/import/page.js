@@ -55,7 +55,8 @@ export async function render({ query, signal }) {
     try {
       const request = { ...scope, ...viewerOf(scope), ...reading.value(), ...(await encodeFile(file)) };
       const review = await call("elanus/files/propose", request, { signal: nextSignal(), timeoutS: LONG_TIMEOUT_S });
-      fill(content, reviewForm(request, review, signal, other), options);
+      const confirmed = { ...request, encoding: review.guessedEncoding || request.encoding };
+      fill(content, reviewForm(confirmed, review, signal, other), options);
     } catch (error) {
       options.open = true;
       if (!isAbort(error)) fill(content, notice("bad", messageOf(error)), options, h("div", "row", other));
@@ -82,7 +83,10 @@ export async function render({ query, signal }) {
 }
 
 function readingOptions() {
-  const encoding = input({ placeholder: "Detect" });
+  const key = input({ placeholder: "Detect" });
+  const encoding = input({ placeholder: "UTF-8" });
+  const sheet = input({ placeholder: "Detect" });
+  const header = input({ placeholder: "Detect" });
   const separator = input({ placeholder: "Detect", maxlength: 1 });
   const decimal = select([
     ["", "Detect"],
@@ -92,12 +96,23 @@ function readingOptions() {
   const dates = select([["", "Detect"], "day-first", "month-first"]);
   return {
     fields: [
+      labelled("Key column", key),
       labelled("Encoding", encoding),
+      labelled("Sheet", sheet),
+      labelled("Header line", header),
       labelled("Separator", separator),
       labelled("Decimal mark", decimal),
       labelled("Dates", dates),
     ],
-    value: () => ({ encoding: encoding.value, separator: separator.value, decimal: decimal.value, dates: dates.value }),
+    value: () => ({
+      key: key.value,
+      encoding: encoding.value,
+      sheet: sheet.value,
+      header: header.value,
+      separator: separator.value,
+      decimal: decimal.value,
+      dates: dates.value,
+    }),
   };
 }
 

@@ -17,6 +17,7 @@ import { h } from "../../lib/dom.js";
  * @property {string[]} faults
  * @property {string[]} analyzers
  * @property {Record<string, string>} suggestedAnalyzers
+ * @property {string} guessedEncoding
  */
 
 const SCALARS = [

@@ -26,6 +26,7 @@ class Limit(Enum):
     DRY_RUN = "dry run"
     EXPIRY = "expiry"
     PARTITION = "partition"
+    DATABASE = "database"
     TIME = "time"
     RANGE = "range"
     COUNT = "limit on its rows"
@@ -81,6 +82,7 @@ _TEMPLATE_VALUES: Final = re.compile(r".*(param|params|parameters|values)")
 _TUNING_WORDS: Final = frozenset(("filterthreshold", "iterativefilter"))
 """They choose how Milvus applies a filter, and not which rows match."""
 _COUNT_WORDS: Final = frozenset(("limit", "offset", "topk", "maxrows", "maxcount"))
+_DATABASE_WORDS: Final = frozenset(("db", "dbname", "database", "databasename"))
 
 
 def fold_name(name: str) -> str:
@@ -99,6 +101,13 @@ def find_limit(name: str) -> Limit | None:
 def find_write_limit(name: str) -> Limit | None:
     """Like `find_limit`, for a call that deletes or changes rows. A read that returns too many does no harm."""
     return Limit.COUNT if fold_name(name) in _COUNT_WORDS else find_limit(name)
+
+
+def find_member_limit(name: str, *, is_write: bool = False) -> Limit | None:
+    """Like `find_limit` or `find_write_limit`, for a REST body, which also names the database."""
+    if fold_name(name) in _DATABASE_WORDS:
+        return Limit.DATABASE
+    return find_write_limit(name) if is_write else find_limit(name)
 
 
 def check_ignored_parameters(ignored: Mapping[str, object], place: str, advice: Mapping[Limit, str]) -> None:

@@ -1,4 +1,4 @@
-"""No route below `/elanus/`, no read or delete, and no method of the client drops a word that limits a request."""
+"""No route below `/elanus/`, no read or write, and no method of the client drops a word that limits a request."""
 
 from __future__ import annotations
 
@@ -163,12 +163,13 @@ def test_other_unknown_names_and_empty_limits_are_accepted(client: Any, rest: Re
 
 
 @pytest.mark.usefixtures("client")
-def test_routes_of_milvus_that_read_or_delete_drop_no_limit(rest: RestClient) -> None:
+def test_routes_of_milvus_that_read_or_write_drop_no_limit(rest: RestClient) -> None:
     def send(path: str, **body: Any) -> dict[str, Any]:
         path = path if path.startswith("/") else f"/v2/vectordb/{path}"
         return json.loads(rest.send("POST", path, json.dumps({"collectionName": "notes", **body}).encode())[1])
 
     search, everything = {"data": [[1, 1]]}, {"filter": "id >= 0"}
+    rows = {"data": [{"id": 1, "vector": [1, 1]}]}
     for advice, path, body in [
         ("use partitionNames", "entities/search", search | {"partition_names": ["north"]}),
         ("into searchParams", "entities/search", search | {"radius": 1}),
@@ -181,6 +182,9 @@ def test_routes_of_milvus_that_read_or_delete_drop_no_limit(rest: RestClient) ->
         ),
         ("takes no filter", "entities/get", {"id": [1]} | everything),
         ("takes no limit", "entities/delete", everything | {"limit": 1}),
+        ("use dbName", "entities/delete", everything | {"db_name": "other"}),
+        ("use partitionName", "entities/insert", rows | {"partitionNames": ["north"]}),
+        ("takes no dry run", "entities/upsert", rows | {"dryRun": True}),
         ("in the body", "entities/delete?dryRun=true", everything),
         ("takes no partition", "/v1/vector/delete", everything | {"partitionName": "north"}),
         ("takes no partition", "collections/truncate", {"partitionName": "north"}),

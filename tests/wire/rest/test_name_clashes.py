@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from typing import Any
 
@@ -59,6 +60,14 @@ def test_rest_names_the_field(rest: RestClient, name: str, route: str, body: dic
 def test_a_prefix_makes_room_for_both(rest: RestClient) -> None:
     (hit,) = rest.data("entities/search", collectionName="clashes", outputFields=["*"], computedPrefix="$", **MARKED)
     assert STORED.items() <= hit.items() and 0 < hit["$distance"] < 1 and "text" in hit["$highlight"]
+
+
+def test_version_1_takes_the_prefix(client: Any, rest: RestClient) -> None:
+    client.create_collection("places", 2, consistency_level="Strong")
+    client.insert("places", [{"id": 1, "vector": [1, 0], "distance": 42.5}])
+    body = {"collectionName": "places", "vector": [1, 0], "outputFields": ["*"], "computedPrefix": "$"}
+    (hit,) = json.loads(rest.send("POST", "/v1/vector/search", json.dumps(body).encode())[1])["data"]
+    assert (hit["distance"], hit["$distance"]) == (42.5, 1)
 
 
 def test_search_text_names_the_field(client: Any) -> None:

@@ -1,11 +1,12 @@
 """Reads the members of the routes that honour or refuse a word that limits a request.
 
-Those are Elanus's own routes, and Milvus's that read or delete. Its other routes ignore unknown members, as it does.
+Those are Elanus's own routes, and Milvus's that read, write or delete. Its others ignore unknown members, as it does.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from elanus.model.errors import BadParameterError
@@ -15,7 +16,7 @@ from elanus.model.limiting_words import (
     Limit,
     advise,
     find_limit,
-    find_write_limit,
+    find_member_limit,
     fold_name,
     is_empty,
 )
@@ -23,7 +24,7 @@ from elanus.model.limiting_words import (
 _OPTION_GROUPS: Final = frozenset(("param", "params", "parameters", "options", "searchparam", "searchparams"))
 """Names under which a caller may nest a limit."""
 _READS: Final = frozenset(("search", "hybrid_search", "advanced_search", "query", "get", "get_stats"))
-_REMOVALS: Final = frozenset(("delete", "drop", "truncate", "update", "undelete"))
+_WRITES: Final = frozenset(("insert", "upsert", "delete", "drop", "truncate", "update", "undelete"))
 
 
 class CheckedMembers:
@@ -34,7 +35,7 @@ class CheckedMembers:
 
     def __init__(self, *, takes_snake_case: bool = True, is_write: bool = False) -> None:
         self._fold = fold_name if takes_snake_case else str.lower
-        self._find_limit = find_write_limit if is_write else find_limit
+        self._find_limit = partial(find_member_limit, is_write=is_write)
         self._unknown_names: set[str] = set()
         self.ignored: list[str] = []
 
@@ -82,8 +83,8 @@ class CheckedMembers:
 def choose_check(path: str, *, is_own: bool) -> CheckedMembers | None:
     """Return the check for one request to this route, or None if the route ignores every unknown member."""
     action = path.rpartition("/")[2]
-    if is_own or action in _READS or action in _REMOVALS:
-        return CheckedMembers(takes_snake_case=is_own, is_write=action in _REMOVALS)
+    if is_own or action in _READS or action in _WRITES:
+        return CheckedMembers(takes_snake_case=is_own, is_write=action in _WRITES)
     return None
 
 
@@ -91,6 +92,8 @@ def _advise(limit: Limit, accepted_names: Iterable[str]) -> str:
     names = list(accepted_names)
     if limit is Limit.RANGE and (group := next((one for one in ("searchParams", "params") if one in names), "")):
         return f"put radius and range_filter into {group}"
+    if limit is Limit.DATABASE and "dbName" in names:
+        return "use dbName"
     return advise(limit, names, "this route")
 
 

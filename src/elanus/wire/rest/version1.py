@@ -33,7 +33,7 @@ class CreateBody(b.CollectionBody, frozen=True, kw_only=True):
 
 
 class SearchBody(b.RowsBody, frozen=True, kw_only=True):
-    """A search for the rows nearest to one vector."""
+    """A search for the rows nearest to one vector. `computedPrefix` is as in version 2."""
 
     vector: list[Any]
     filter: str = ""
@@ -41,6 +41,7 @@ class SearchBody(b.RowsBody, frozen=True, kw_only=True):
     offset: int = 0
     output_fields: list[str] = []
     params: b.Params = {}
+    computed_prefix: b.Prefix = ""
 
 
 class DeleteBody(b.RowsBody, frozen=True, kw_only=True):
@@ -99,6 +100,7 @@ async def search(caller: RestCaller, body: SearchBody) -> Any:
         offset=body.offset,
         output_fields=body.output_fields,
         search_params={"params": body.params},
+        computed_prefix=body.computed_prefix,
     )
     return (await e.search(caller, whole)).data
 

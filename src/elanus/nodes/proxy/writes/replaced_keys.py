@@ -2,7 +2,7 @@
 
 No record links the two keys, but the shard's history shows which write removed the old one. An upsert deletes and
 inserts in one record, so the shard has at least as many rows after it as before, and after a delete it has fewer. The
-timestamp of that write is found by bisection, for all keys together: a write costs about 40 reads, however many rows it
+timestamp of that write is found by bisection, for all keys together: a write costs 10 to 25 reads, however many rows it
 has removed. Only a key's last removal counts, since it may have been deleted and brought back before.
 
 Rows from another collection have no such history. There, any row whose key the source lacks may be a new version.
@@ -21,6 +21,7 @@ from elanus.model.columns import Column, Mask, Rows
 from elanus.model.errors import BadParameterError
 from elanus.model.properties import STABLE_KEYS_PROPERTY
 from elanus.model.reads import QueryResult, ShardRead
+from elanus.model.timestamp import compose, physical_ms
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import ShardRoute
 from elanus.nodes.proxy.collection_info import AdmittedEntry, ReadPin
@@ -83,7 +84,7 @@ class _ShardHistory:
             if until - after <= 1:
                 is_replaced[rows] = await self._count(until) >= await self._count(after)
                 continue
-            middle, part = (after + until) // 2, keys.take(rows)
+            middle, part = _choose_middle(after, until), keys.take(rows)
             found = await self._read_at(_lookup(self._key_name, part), middle)
             is_removed = (positions_of(part, found) < 0) & (written_at[rows] <= middle)
             stack += [(rows[is_removed], after, middle), (rows[~is_removed], middle, until)]
@@ -107,6 +108,15 @@ class _ShardHistory:
     async def _read(self, read: ShardRead) -> QueryResult:
         (result,) = await self._reader.query_shards([self._shard], replace(read, required_partition_ids=None))
         return result
+
+
+def _choose_middle(after: int, until: int) -> int:
+    """Return a timestamp between the two: bisect the milliseconds, then gallop, since counters are small."""
+    first_ms, last_ms = physical_ms(after + 1), physical_ms(until)
+    if first_ms < last_ms:
+        return compose((first_ms + last_ms) // 2 + 1) - 1
+    counter = after + 1 - compose(first_ms)
+    return min(after + 1 + counter, (after + until) // 2)
 
 
 def _pop_all[T](stack: list[T]) -> Iterator[T]:

@@ -161,9 +161,10 @@ def test_a_write_that_races_with_a_change_of_owner_touches_nothing_foreign(
             return record
 
         monkeypatch.setattr(ProtectedWriter, "authorize", overtaken)
-        body = {"filter": "id == 1", "data": [_row(1, "ada")], "partialUpdate": path == "patch", "rlsPrincipal": "ada"}
+        rows = {"data": [_row(1, "ada")], "partialUpdate": path == "patch"}
+        body = {"filter": "id == 1"} if path == "entities/delete" else rows
         with suppress(RefusedError):
-            await server.post("entities/upsert" if path == "patch" else path, **body)
+            await server.post("entities/upsert" if path == "patch" else path, rlsPrincipal="ada", **body)
         assert [row["owner"] for row in (await _stored(server)).values()] == ["bo"]
 
     play(scenario)

@@ -519,7 +519,13 @@ GOLDEN = [
                 "build_tags": "2.6.18",
                 "deploy_mode": "STANDALONE",
                 "reserved": dict.fromkeys(
-                    (encode.ACCEPTS_EXTRA_INPUTS, encode.APPLIES_PROMPTS, encode.ACCEPTS_DYNAMIC_INPUTS), encode.ON
+                    (
+                        encode.ACCEPTS_EXTRA_INPUTS,
+                        encode.APPLIES_PROMPTS,
+                        encode.ACCEPTS_DYNAMIC_INPUTS,
+                        encode.KEEP_HIDDEN_KEYS,
+                    ),
+                    encode.ON,
                 ),
                 **dict(zip(("build_time", "git_commit", "go_version"), describe_build(), strict=True)),
             },

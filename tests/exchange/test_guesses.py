@@ -120,6 +120,37 @@ def test_a_doubtful_row_is_invalid(tmp_path: Path, text: str, problem: str) -> N
     assert problem in fault.problem
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        'people,area\n"12,500",10.5\n"48,200",3\n"7,90",4\n"130,000",5\n',
+        "people;area\n" + "2.101;1\n" * 200 + "7.90;1\n",
+    ],
+    ids=["comma", "point"],
+)
+def test_a_mistyped_cell_scales_no_column(tmp_path: Path, text: str) -> None:
+    assert read(save(tmp_path, text))[0][0] in ("12,500", "2.101")
+
+
+@pytest.mark.parametrize(
+    ("content", "option"),
+    [
+        ("stock\tprice\n1.200\t1,50 €\n950\t2,00 €\n".encode(), "--decimal"),
+        ("stock\titem\n1.200\ta\n950\tb\n".encode("utf-16"), "--decimal"),
+        (b"Region,2019,2021,2023\nA,1850,2500,2700\nB,1900,2600,2800\n", "--header"),
+    ],
+    ids=["amounts", "unicode text", "rents"],
+)
+def test_a_doubt_names_its_option(tmp_path: Path, content: bytes, option: str) -> None:
+    with pytest.raises(UnreadableError, match=option):
+        read(save(tmp_path, content))
+
+
+def test_pairs_beside_other_lists_are_columns(tmp_path: Path) -> None:
+    document = {"id": [1, 2], "start": [[0, 1], [2, 3]], "end": [[4, 5], [6, 7]]}
+    assert read(save(tmp_path, json.dumps(document), "a.json")) == [(1, [0, 1], [4, 5]), (2, [2, 3], [6, 7])]
+
+
 def test_numeric_cells_are_never_ambiguous(tmp_path: Path) -> None:
     path = test_workbooks.save(tmp_path / "a.xlsx", {"A": [["a", "b"], [1.125, "1.250"]]})
     with pytest.raises(UnreadableError, match="column b"):
@@ -222,6 +253,15 @@ def test_only_a_stated_key_replaces_rows_and_no_value_is_lost(
     front.client.insert("orders", [{"customer_id": 3, "item": "mat", "no_vector": [0, 0]}], partition_name="old")
     assert "named partition" in front.load("customer_id,item,stock\n3,rug,1\n")
     assert front.stored("item") == ["rug", "lamp", "mat"] and front.stored("stock") == [None] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.extended
+def test_an_empty_column_clears_a_remark(front: FrontEnd) -> None:
+    assert not front.load("id,item,\n1,kettle,count\n2,lamp,\n")
+    assert "values in column_3" in front.load("id,item\n1,kettle\n")
+    assert not front.load("id,item,column_3\n1,kettle,\n")
+    assert front.stored("column_3") == [None, None]
 
 
 @pytest.mark.slow

@@ -263,7 +263,7 @@ def test_other_ways_of_saving_give_the_same_passages(tmp_path: Path, encoding: s
             assert found == read_document(path)
 
 
-@pytest.mark.parametrize("charset", ["", "us-ascii", "unknown-8bit", "iso-8859-1"])
+@pytest.mark.parametrize("charset", ["", "us-ascii", "unknown-8bit", "iso-8859-1", "utf-8"])
 def test_mail_with_a_missing_or_wrong_charset(tmp_path: Path, charset: str) -> None:
     head = f"Content-Type: text/plain; charset={charset}" if charset else "X: y"
     path = tmp_path / "a.eml"
@@ -287,6 +287,8 @@ def test_a_label_stands_for_its_windows_superset(tmp_path: Path, label: str, cod
 @pytest.mark.parametrize("name", ["a.html", "a.md"])
 def test_an_exponent_stays_apart(tmp_path: Path, name: str) -> None:
     assert body_of(passages_of(tmp_path / name, "<p>It has 10<sup>3</sup> parts.</p>")[0]) == "It has 10^3^ parts."
+    page = "<p>The 21<sup>st</sup> has 5 m<sup>2</sup> and <b>2</b><sup>n</sup> ways.</p>"
+    assert body_of(passages_of(tmp_path / name, page)[0]) == "The 21st has 5 m2 and 2^n^ ways."
 
 
 def test_stated_encodings_apply_only_to_what_is_not_unicode(tmp_path: Path) -> None:

@@ -22,8 +22,10 @@ _NAVIGATION: Final = (
 _CONTENT_SHARE_MIN: Final = {"main": 1 / 3, "article": 0.8}
 """Of the page's letters without its margins. A smaller element is a teaser, or only a part of the content."""
 _MARGIN: Final = "margin"
-_SUPERSCRIPT: Final = "^"
-"""Encloses an exponent, which would otherwise join its base."""
+_SUPERSCRIPT: Final = "\u2063"
+"""Encloses a superscript until `_mark_exponents`. It is invisible, and means nothing in a passage."""
+_EXPONENT: Final = re.compile(r"(?<=\d)\u2063(?!\[|(?:st|nd|rd|th|er?|re|ème|[oaºª])\u2063)([^\u2063\n]+)\u2063")
+"""One that would change the number before it: neither a footnote nor the ending of an ordinal."""
 _MARGIN_NAMES: Final = frozenset(
     {"nav", "aside", "header", "footer", "navigation", "complementary", "banner", "contentinfo"}
 )
@@ -74,11 +76,16 @@ def convert_html(html: str) -> str:
     converted = convert(html, options)
     if any("depth" in str(warning.kind).lower() for warning in converted.warnings):
         raise UnreadableError("its elements are nested too deeply, so some of its text would be lost")
-    markdown = converted.content or ""
+    markdown = _mark_exponents(converted.content or "")
     # Macs have version 3, in whose output a backtick of the prose looks like the start of code.
     if not __version__.startswith("3."):
         markdown = _CODE_OR_ESCAPE.sub(lambda found: found["text"] or found[0], markdown)
     return normalize(markdown)
+
+
+def _mark_exponents(text: str) -> str:
+    """Write 10³ as 10^3^. Other superscripts join their word, so that a search for `21st` or `m2` finds them."""
+    return _EXPONENT.sub(r"^\1^", text).replace(_SUPERSCRIPT, "")
 
 
 def convert_fragment(html: str, first_number: int) -> list[Line]:
@@ -251,5 +258,5 @@ class _HtmlFragment(_HtmlSource):
 
     def list_plain_lines(self) -> list[tuple[int, str]]:
         """Return the labels and the text of each line that has any."""
-        lines = [*self.labels, *((number, "".join(texts)) for number, texts in self._texts.items())]
+        lines = [*self.labels, *((number, _mark_exponents("".join(texts))) for number, texts in self._texts.items())]
         return [(number, " ".join(text.split())) for number, text in sorted(lines, key=itemgetter(0)) if text.strip()]

@@ -201,7 +201,9 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
     notes: list[str] = []
     name, header = path.lower().removesuffix(".gz"), parse_header(choices.header)
     if choices.sheet and os.path.exists(path) and not name.endswith((*_SHEETS, ".json")):
-        raise UnreadableError(Note(f"{path} has no sheets: ", Option("sheet"), " is for workbooks and .json files"))
+        if not choices.are_several:
+            raise UnreadableError(Note(f"{path} has no sheets: ", Option("sheet"), " is for workbooks and .json files"))
+        choices = choices._replace(sheet="")
     if (batches := stored_table(path)) is not None:
         return _typed_source(path, batches, notes)
     if not os.path.exists(path):
@@ -259,7 +261,9 @@ def _open_delimited(
     def read_blocks() -> Iterator[Block]:
         return note_joined_lines(blocks_of(path, dialect), dialect.separator, layout.width, partial(_note, notes))
 
-    return _text_source(path, read_blocks, layout, notes, has_points=dialect.separator in ",\t")
+    # Tabs in UTF-16 are Excel's "Unicode text", whose numbers follow its user's locale.
+    has_points = dialect.separator == "," or (dialect.separator == "\t" and not encoding.startswith("utf-16"))
+    return _text_source(path, read_blocks, layout, notes, has_points=has_points)
 
 
 def _starts_as_parquet(path: str) -> bool:

@@ -80,10 +80,8 @@ def _holds_records(name: str, values: Sequence[Any]) -> bool:
 
 
 def _refuse_splits(path: str, lists: Mapping[str, list[Any]], records: Sequence[str]) -> None:
-    """Raise UnreadableError for several lists of `records`, unless they are unlike columns beside other columns."""
-    firsts = [lists[name][0] for name in records]
-    shapes = {frozenset(first) if isinstance(first, dict) else tuple(map(type, first)) for first in firsts}
-    are_columns = len(shapes) == len(records) < len(lists) and len(set(map(len, lists.values()))) == 1
+    """Raise UnreadableError for several lists of `records`, unless they are columns beside other columns."""
+    are_columns = len(records) < len(lists) and len(set(map(len, lists.values()))) == 1
     if len(records) > 1 and not are_columns:
         raise _ask_for_list(path, records)
 

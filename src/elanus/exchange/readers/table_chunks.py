@@ -199,7 +199,10 @@ def _without_total(
         return chunk
     line, last = int(chunk.lines[-1]), {name: column[-1].as_py() for name, column in chunk.columns.items()}
     cells = list(last.values())
-    if not is_labelled_total(cells[: layout.width]) or not (amounts := list_amounts(last)):
+    if not is_labelled_total(cells[: layout.width]):
+        return chunk
+    if not (amounts := list_amounts(last)):
+        note(warning(f"line {line} is imported as a row, since it has no number of a total: {show_cells(cells)}"))
         return chunk
     rest = chunk._replace(columns={name: column[:-1] for name, column in chunk.columns.items()}, lines=chunk.lines[:-1])
     above = (

@@ -226,18 +226,20 @@ class _Sample:
             ]  # pandas
         years = [int(cell) for cell, kind in zip(cells, kinds, strict=True) if kind == _Kind.YEAR]
         differs = len(years) > 1 and all(abs(later - earlier) == 1 for earlier, later in pairwise(years))
-        is_alike = has_stray_value = has_name = False
+        is_alike = has_like_year = has_stray_value = has_name = False
         for column, kind in enumerate(kinds):
             below = self._list_below(position, column)
             has_values = bool(len(below)) and bool((below > _Kind.WORD).all())
             if kind == _Kind.WORD or (cells[column].lower() == "no" and _Kind.BOOLEAN not in below):
                 has_name, differs = True, differs or has_values
             elif kind == _Kind.YEAR:  # Above other numbers, it is a name.
-                is_alike |= 2 * int((below == _Kind.YEAR).sum()) > len(below) > 0
+                has_like_year |= 2 * int((below == _Kind.YEAR).sum()) > len(below) > 0
             elif kind in below or (kind == _Kind.NUMBER and _Kind.YEAR in below):
                 is_alike = True
             elif kind != _Kind.NOTHING:
                 has_stray_value, differs = True, differs or has_values
+        differs |= has_like_year and has_name and len(years) > 1 and not is_alike  # Amounts can look like years.
+        is_alike |= has_like_year
         if differs:
             return _Verdict.EITHER if is_alike else _Verdict.HEADER
         if is_alike or not has_name:

@@ -21,7 +21,6 @@ from elanus.exchange.schema.analyzer_choice import (
 from elanus.exchange.schema.proposal import TEXT_BYTES_MAX, Proposal, ProposalError, list_dynamic_columns
 from elanus.exchange.stored_state import may_hide_keys
 from elanus.exchange.values.type_inference import KEY_NAME, ColumnSurvey
-from elanus.exchange.values.value_parsing import ParseConventions
 from elanus.functions.joined_text import holds_strings
 from elanus.model.types import DataType
 
@@ -79,9 +78,9 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
     columns = {name: column for name, column in columns.items() if name not in unsupported}
     if unsupported and not columns:
         raise ProposalError(f"no column can be imported: {'; '.join(describe_unsupported(unsupported))}")
-    has_decimal_commas = any(column.vote(DataType.DOUBLE) == ParseConventions(",") for column in columns.values())
-    for column in columns.values():
-        column.has_points = all(source.has_points for source in sources) and not has_decimal_commas
+    with_commas = {name for name, column in columns.items() if column.has_decimal_commas}
+    for name, column in columns.items():
+        column.has_points = all(source.has_points for source in sources) and with_commas <= {name}
     return SurveyResult(columns, row_count, tuple(faults), fault_count, unsupported, hides_keys)
 
 

@@ -49,7 +49,9 @@ class ReplacedRows:
     ) -> None:
         self._plan, self._schema = plan, schema
         self._is_guess = plan.has_row_numbers or (GUESSED_KEY_PROPERTY in properties and not plan.states_key)
-        self._filled = find_surveys(plan.proposal, plan.table.found).keys()
+        found = plan.table.found
+        blank_columns = found.columns.keys() - found.table_columns
+        self._filled = find_surveys(plan.proposal, found).keys() | blank_columns
         self._unfilled = [field for field in schema.fields if _may_lose_values(field, self._filled)]
         # An upsert replaces in the default partition, unless one of these makes it replace in all.
         is_everywhere = schema.partition_key or schema.primary.auto_id or is_enabled(properties, UNIQUE_KEYS_PROPERTY)

@@ -9,6 +9,7 @@ import pyarrow.compute as pc
 
 _FORMULA_START: Final = r"'*[=+\-@\t\r]"
 """Also the start of a string that looks like a masked one, so that unmasking is exact."""
+MASKED: Final = f"^'({_FORMULA_START})"
 _PLAIN_NUMBER: Final = r"^[-+][\d.,]*\d(?:[eE][-+]?\d+)?$"
 
 
@@ -24,4 +25,4 @@ def mask_cells(cells: pa.Array) -> pa.Array:
 
 def unmask_formulas(texts: pa.Array) -> pa.Array:
     """Undo `mask_formulas`."""
-    return pc.replace_substring_regex(texts, f"^'({_FORMULA_START})", r"\1")
+    return pc.replace_substring_regex(texts, MASKED, r"\1")

@@ -18,7 +18,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.exchange.errors import UnreadableError
-from elanus.exchange.notes import Advice, Note, Option
+from elanus.exchange.notes import Advice, Note, Option, warning
+from elanus.exchange.values.formulas import MASKED
 from elanus.exchange.values.lossy_values import AmbiguousValue, LossyValues
 from elanus.exchange.values.value_parsing import (
     DECIMAL_MARKS,
@@ -49,6 +50,8 @@ _DOUBLE_EXACT_MAX: Final = 1 << 53
 _DATE_NAME: Final = re.compile(r"date|datum|time|born|created|updated|released|published|_(at|on)$", re.IGNORECASE)
 _DATE_SERIAL: Final = re.compile(r"[2-5]\d{4}([.,]\d+)?")
 """The days since 1900 by which a spreadsheet stores the years 1954 to 2064."""
+_DECIMAL_COMMA: Final = r"\d,\d\d?\D*$"
+_DECIDING_SHARE, _STRAY_COMMA_SHARE = 1 / 100, 1 / 3
 _HOPELESS: Final = 100
 """A type that has matched no value is abandoned after this many mismatches."""
 
@@ -106,11 +109,15 @@ class ColumnSurvey:
         self.retained: list[pa.Array] = []
         """The values by which the column may be a key."""
         self.has_points = False
-        """Whether its table's points are decimal, unless its own numbers or the user say otherwise."""
+        """Whether the points of its table's other columns are decimal, and so its own by default."""
         self.has_numeric_cells = False
         """Whether a workbook has stored fractions in it, whose points are certainly decimal."""
-        self._decided_marks: set[str] = set()
-        """The decimal marks without which one of its numbers is none."""
+        self._decided_marks: Counter[str] = Counter()
+        """For each decimal mark, how many of its cells are numbers only with that mark."""
+        self._doubtful_count = 0
+        """How many are different numbers with the two marks."""
+        self._comma_quantity_count = 0
+        self._first_masked: AmbiguousValue | None = None
         self.is_verbatim = False
         """The column is from a CSV file in the format of `elanus export`."""
         self.sample: list[str] = []
@@ -193,12 +200,12 @@ class ColumnSurvey:
     def _see_texts(self, present: pa.Array, lines: npt.NDArray[np.int64]) -> None:
         if len(self.sample) < SAMPLE_TEXTS_MAX:
             self.sample += pc.utf8_slice_codeunits(_spread(present), 0, _SAMPLE_CHARACTERS).to_pylist()
-        if self._first_error_cell is None:
-            position = pc.index(pc.match_substring_regex(present, ERROR_CELL), True).as_py()
-            if position >= 0:
-                self._first_error_cell = AmbiguousValue(int(lines[position]), present[position].as_py())
+        self._first_error_cell = self._first_error_cell or _find_first(present, lines, ERROR_CELL)
+        self._first_masked = self._first_masked or _find_first(present, lines, MASKED)
         positions = np.flatnonzero(np.asarray(pc.match_substring_regex(present, QUANTITY)))
         self._quantity_count += len(positions)
+        has_comma = pc.match_substring_regex(present.take(positions), _DECIMAL_COMMA)
+        self._comma_quantity_count += pc.sum(has_comma, min_count=0).as_py()
         if len(positions) and self._first_quantity is None:
             self._first_quantity = AmbiguousValue(int(lines[positions[0]]), present[positions[0]].as_py())
 
@@ -230,8 +237,9 @@ class ColumnSurvey:
         differ = np.asarray(pc.fill_null(pc.not_equal(one.values, other.values), False))
         if kind is DataType.DOUBLE:
             is_decisive = one.is_valid != other.is_valid
-            marked = zip(DECIMAL_MARKS, readings, strict=True)
-            self._decided_marks |= {mark for mark, reading in marked if reading.is_valid[is_decisive].any()}
+            for mark, reading in zip(DECIMAL_MARKS, readings, strict=True):
+                self._decided_marks += {mark: int(reading.is_valid[is_decisive].sum())}
+            self._doubtful_count += int(differ.sum())
             with_comma = differ & np.asarray(pc.match_substring(present, ","))
             if with_comma.any() and not self._has_doubtful_comma:
                 self.doubts.pop(kind, None)
@@ -260,6 +268,18 @@ class ColumnSurvey:
     def _has_doubtful_comma(self) -> bool:
         return DataType.DOUBLE in self.doubts and "," in self.doubts[DataType.DOUBLE].value
 
+    @property
+    def _may_have_typing_error(self) -> bool:
+        """Whether the cells that decide the mark are too few to scale all others by 1,000, as 7,90 among thousands."""
+        is_stray_comma = self.has_points and self._decided_marks == {",": 1}
+        share_min = _STRAY_COMMA_SHARE if is_stray_comma else _DECIDING_SHARE
+        return self._decided_marks.total() <= share_min * self._doubtful_count
+
+    @property
+    def has_decimal_commas(self) -> bool:
+        """Whether most of its values are numbers with such a comma, also with a unit, as in `1,50 €`."""
+        return self.vote(DataType.DOUBLE) == ParseConventions(",") or 2 * self._comma_quantity_count > self.count
+
     def vote(self, kind: DataType) -> ParseConventions | None:
         """Return the one of a type's `_RIVALS` that parses most of this column, and more than the other."""
         best, worst = sorted(_RIVALS[kind], key=lambda way: self.wrong[way][0])
@@ -276,11 +296,11 @@ class ColumnSurvey:
             return "."
         if self.is_verbatim:  # An export's numbers have no comma, and another program may have saved a file like it.
             return (requested or ".") if self._has_doubtful_comma or "," in self._decided_marks else "."
-        if len(self._decided_marks) == 1:
+        if len(self._decided_marks) == 1 and not self._may_have_typing_error:
             return min(self._decided_marks)
         if DataType.DOUBLE not in self.doubts:
             return (self.vote(DataType.DOUBLE) or ParseConventions()).decimal
-        is_plain = self.has_points and not (self._has_doubtful_comma or self._decided_marks)
+        is_plain = self.has_points and not (self._has_doubtful_comma or "," in self._decided_marks)
         return requested or ("." if is_plain else "")
 
     def found(self, spelling: ParseConventions) -> ColumnType:
@@ -307,6 +327,9 @@ class ColumnSurvey:
                 return self._convert(kind, spelling)
         if self._fits((DataType.JSON, ParseConventions())):
             return self._convert(DataType.JSON, spelling)
+        if self._first_masked and not self.is_verbatim:
+            note = f"{self.name} keeps its apostrophes, which may only mask formulas: {self._first_masked}"
+            return ColumnType(DataType.VARCHAR, note=warning(note))
         return ColumnType(DataType.VARCHAR, note=self._near_miss(spelling))
 
     def _convert(self, kind: DataType, spelling: ParseConventions) -> ColumnType:
@@ -367,6 +390,11 @@ class ColumnSurvey:
         if element not in _ELEMENTS or self.is_beyond or max(self.widths, default=0) > 4096:
             return ColumnType(DataType.JSON)
         return ColumnType(DataType.ARRAY, element=element)
+
+
+def _find_first(texts: pa.Array, lines: npt.NDArray[np.int64], pattern: str) -> AmbiguousValue | None:
+    position = pc.index(pc.match_substring_regex(texts, pattern), True).as_py()
+    return AmbiguousValue(int(lines[position]), texts[position].as_py()) if position >= 0 else None
 
 
 def _spread(values: pa.Array) -> pa.Array:

@@ -121,29 +121,23 @@ def test_a_doubtful_row_is_invalid(tmp_path: Path, text: str, problem: str) -> N
 
 
 @pytest.mark.parametrize(
-    "text",
-    [
-        'people,area\n"12,500",10.5\n"48,200",3\n"7,90",4\n"130,000",5\n',
-        "people;area\n" + "2.101;1\n" * 200 + "7.90;1\n",
-    ],
-    ids=["comma", "point"],
-)
-def test_a_mistyped_cell_scales_no_column(tmp_path: Path, text: str) -> None:
-    assert read(save(tmp_path, text))[0][0] in ("12,500", "2.101")
-
-
-@pytest.mark.parametrize(
     ("content", "option"),
     [
         ("stock\tprice\n1.200\t1,50 €\n950\t2,00 €\n".encode(), "--decimal"),
         ("stock\titem\n1.200\ta\n950\tb\n".encode("utf-16"), "--decimal"),
+        (b"people;area\n" + b"2.101;1\n" * 200 + b"7.90;1\n", "--decimal"),
         (b"Region,2019,2021,2023\nA,1850,2500,2700\nB,1900,2600,2800\n", "--header"),
     ],
-    ids=["amounts", "unicode text", "rents"],
+    ids=["amounts", "unicode text", "one in 200", "rents"],
 )
 def test_a_doubt_names_its_option(tmp_path: Path, content: bytes, option: str) -> None:
     with pytest.raises(UnreadableError, match=option):
         read(save(tmp_path, content))
+
+
+def test_a_mistyped_cell_scales_no_column(tmp_path: Path) -> None:
+    text = 'people,area\n"12,500",10.5\n"48,200",3\n"7,90",4\n"130,000",5\n'
+    assert read(save(tmp_path, text))[0] == ("12,500", 10.5)
 
 
 def test_pairs_beside_other_lists_are_columns(tmp_path: Path) -> None:

@@ -42,7 +42,7 @@ def reader(authority: Authority) -> Pair:
 
 
 def one_way(server: Pair) -> Callable[[], ssl.SSLContext]:
-    context = serving_context(*map(str, server))
+    context = serving_context(*map(str, server), "")
     return lambda: context
 
 
@@ -172,7 +172,7 @@ def test_damaged_records_end_the_connection(authority: Authority, server: Pair) 
 
 
 def test_each_connection_takes_the_newest_certificate(authority: Authority, server: Pair, reader: Pair) -> None:
-    contexts = [serving_context(*map(str, pair)) for pair in (reader, server)]
+    contexts = [serving_context(*map(str, pair), "") for pair in (reader, server)]
     with serving(tls=contexts.pop) as served:
         names = []
         for _ in range(2):

@@ -53,7 +53,7 @@ import sys, time, numpy as np
 from elanus.base.jit import CompileListener
 from summing import total
 told = []
-CompileListener.tell = told.append
+CompileListener.notify = told.append
 first = total.{way}(np.ones(3))
 while not total.is_ready:
     time.sleep(0.01)
@@ -92,7 +92,7 @@ def test_search_does_not_wait_for_compilation(tmp_path: Path) -> None:
     """Compilation never finishes here, so waiting for it would hang."""
     pytest.importorskip("numba", reason="this platform has no numba: nothing is compiled")
     endless = "import threading; from elanus.base.jit import CompileListener\n"
-    endless += "CompileListener.tell = lambda name: threading.Event().wait()"
+    endless += "CompileListener.notify = lambda name: threading.Event().wait()"
     found = answer(SEARCH.format(prepare=endless), {**os.environ, "XDG_CACHE_HOME": str(tmp_path)})
     assert found == "[[1, 0, -1]] [[3.0, 1.0, -inf]] True"
 

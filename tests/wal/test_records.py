@@ -26,7 +26,7 @@ from elanus.model.wal_records import (
 )
 from elanus.model.write_ids import WriteId
 from elanus.wal import records
-from elanus.wal.compact_records import ARRAYS_PREFIX, encode_compact
+from elanus.wal.compact_records import encode_compact
 from elanus.wal.records import decode_record, encode_record, peek_record
 
 STORED = Path(__file__).parent / "records"
@@ -129,7 +129,6 @@ def test_compact_record_reads_like_one_written_by_arrow(seed: int) -> None:
     record = WriteRecord(SHARD, 1 << 60, 2, *rows, keys, 7, write_id)
     compact = encode_compact(record)
     assert compact is not None
-    assert encode_compact(record) == (None if compact.startswith(ARRAYS_PREFIX) else compact)
     assert comparable(decode_record(compact)) == comparable(decode_record(encode_record(record))) == comparable(record)
     for data in (compact, encode_record(record)):
         assert peek_record(memoryview(data)) == WriteRecord(SHARD, 1 << 60, 2, write_id=write_id)

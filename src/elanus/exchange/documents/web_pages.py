@@ -84,7 +84,7 @@ def convert_html(html: str) -> str:
 
 
 def _mark_exponents(text: str) -> str:
-    """Write 10³ as 10^3^. Other superscripts join their word, so that a search for `21st` or `m2` finds them."""
+    """Write 10³ as 10^3^. Other superscripts join their word, so that a search for 21st or m2 finds them."""
     return _EXPONENT.sub(r"^\1^", text).replace(_SUPERSCRIPT, "")
 
 

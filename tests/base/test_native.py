@@ -29,7 +29,7 @@ import sys, numpy as np
 from elanus.base.jit import CompileListener
 from elanus.base.native import program
 told = []
-CompileListener.tell = told.append
+CompileListener.notify = told.append
 CompileListener.fail = lambda name, reason: told.append(reason.splitlines()[-1])
 {prepare}
 summing = program.Program("sum", "summing.source", "summing.source")

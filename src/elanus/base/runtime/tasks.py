@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from elanus.base.errors import FencedError, UnavailableError
+from elanus.base.runtime.cancellation import release_frames
 from elanus.base.runtime.interfaces import Job, Tasks
 
 ITEMS_PER_TURN: Final = 256
@@ -79,7 +80,11 @@ class LoopTasks:
 
     def _on_done(self, task: asyncio.Task[Any]) -> None:
         self._running.pop(task, None)
-        error = None if task.cancelled() else task.exception()
+        try:
+            error = task.exception()
+        except asyncio.CancelledError as cancellation:
+            release_frames(cancellation)
+            return
         if error is not None:
             self._on_failure(task.get_name(), error)
 
@@ -157,9 +162,26 @@ async def wait_shielded[T](outcome: asyncio.Future[T]) -> T:
 
     Unlike `asyncio.shield`, it logs no traceback if the future fails after the caller has left.
     """
-    if not outcome.done():
-        await asyncio.wait([outcome])
-    return outcome.result()
+    try:
+        if not outcome.done():
+            await wait_until_done(outcome)
+        return outcome.result()
+    finally:
+        del outcome  # Its exception's traceback has this frame.
+
+
+async def wait_until_done(outcome: asyncio.Future[Any]) -> None:
+    """Wait for the future's end. Unlike `asyncio.wait`, it leaves a cancelled task in no reference cycle."""
+    done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def wake(_: object) -> None:
+        settle(done, None)
+
+    outcome.add_done_callback(wake)
+    try:
+        await done
+    finally:
+        outcome.remove_done_callback(wake)
 
 
 def mark_retrieved(outcome: asyncio.Future[Any]) -> None:
@@ -188,9 +210,14 @@ async def settle_by[T](outcome: asyncio.Future[T], steps: Awaitable[T]) -> None:
 
 async def gather_all(calls: Sequence[Awaitable[None]]) -> None:
     """Wait for all calls, then raise the first failure."""
-    for outcome in await asyncio.gather(*calls, return_exceptions=True):
-        if isinstance(outcome, BaseException):
-            raise outcome
+    raise_first(await asyncio.gather(*calls, return_exceptions=True))
+
+
+def raise_first(outcomes: list[Any]) -> None:
+    """Raise the first exception among the outcomes, if any. The list is emptied, to avoid a reference cycle."""
+    outcomes[:] = [outcome for outcome in outcomes if isinstance(outcome, BaseException)][:1]
+    if outcomes:
+        raise outcomes.pop()
 
 
 DEFAULT_CONCURRENCY: Final = 4
@@ -211,9 +238,7 @@ async def run_concurrently(
                 has_failed = True
                 raise
 
-    for outcome in await asyncio.gather(*(take() for _ in range(at_once)), return_exceptions=True):
-        if isinstance(outcome, BaseException):
-            raise outcome
+    await gather_all([take() for _ in range(at_once)])
 
 
 async def take_turns[T](items: Iterable[T]) -> AsyncIterator[T]:

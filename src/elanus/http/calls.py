@@ -268,6 +268,7 @@ class ConnectionCalls:
 
     def _done(self, exchange: Exchange, task: asyncio.Task[None]) -> None:
         """Clean up after a call's task ends for any reason, and report its exception."""
+        exchange.task = None  # A cancelled task keeps its frames, which hold the exchange and what the call read.
         self._left.discard(exchange)
         self._host.left.discard(task)
         if task.cancelled():

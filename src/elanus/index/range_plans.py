@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.index.columns.whole_query_scan import search_scored
 from elanus.index.contract import BestRows, RowMask
 from elanus.index.defaults import NO_EFFORT
@@ -140,6 +141,8 @@ def scan_range(planner: IndexPlanner, mask: RowMask | None, request: VectorSearc
     rows = np.arange(len(vectors)) if mask is None else mask.rows
     result = empty_best_rows(len(request.queries), request.k, request.metric)
     for position, query in enumerate(request.queries):
+        if position:
+            check_cancelled()
         scores = score_all(vectors, query, request.metric, rows)
         inside = np.flatnonzero(in_range(scores, request.metric, request.params))
         best = best_of(scores[inside], rows[inside], request.k, request.metric)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 from elanus.base.process.memory_budget import MemoryBudget
@@ -26,7 +25,7 @@ from elanus.model.schema import CollectionSchema
 from elanus.search.fulltext.bm25_stats import corpus_visibility, statistics_read
 from elanus.search.masks import MaskContext
 from elanus.search.pending import StartedRead, WaitReason, defer, finish
-from elanus.search.plan.drivers import Offloader
+from elanus.search.plan.drivers import Offloader, PausedPlan
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.queries import SegmentQueryPlan, TermCountPlan, TermPresencePlan
 from elanus.search.plan.searches import SegmentSearchPlan
@@ -128,11 +127,14 @@ class SegmentExecutor:
         span = new_stage(stage_name)
         if span is not None:
             plan.record(span)
-        result: StartedRead | None = plan.run_inline(budget)
+        try:
+            result: StartedRead | None = plan.run_inline(budget)
+        except BaseException:
+            plan.abandon()
+            raise
         if result is None:
-            return defer(
-                WaitReason.THREADS if plan.current.miss is None else WaitReason.FILES, partial(self.offloader.run, plan)
-            )
+            reason = WaitReason.THREADS if plan.current.miss is None else WaitReason.FILES
+            return defer(reason, PausedPlan(self.offloader, plan))
         return result
 
     async def read(

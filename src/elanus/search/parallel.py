@@ -11,7 +11,7 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
-from elanus.base.runtime.tasks import mark_retrieved
+from elanus.base.runtime.tasks import mark_retrieved, raise_first
 
 
 class Lanes:
@@ -43,11 +43,11 @@ class Lanes:
         lanes.add_done_callback(mark_retrieved)
         try:
             await self._own_lane(remaining, do, results)
-            for error in await lanes if len(results) < len(work) else ():
-                if error is not None:
-                    raise error
+            if len(results) < len(work):
+                raise_first(await lanes)
         finally:
             lanes.cancel()
+            del lanes  # Its cancellation's traceback has this frame.
         return [results[position] for position in range(len(work))]
 
     async def _own_lane[R, T](

@@ -259,6 +259,7 @@ def measure_steps[T](work: Coroutine[Any, Any, T], ticket: Ticket, now_s: Now) -
             resume, value = work.send, (yield awaited)
         except BaseException as error:  # A cancellation, or the end of the caller: `work` gets it.
             resume, value = work.throw, error
+        del awaited  # So would the error of this future.
 
 
 class CallQueue:

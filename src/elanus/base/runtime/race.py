@@ -138,6 +138,7 @@ class _Hedge[T]:
                 return await (self._second_outcome or self.second())
             raise
         finally:
+            del timeout  # It refers to the task, whose cancellation would keep this frame.
             if self._second_job is not None:
                 self._second_job.cancel()
 

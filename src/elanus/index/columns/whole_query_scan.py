@@ -10,6 +10,7 @@ from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.index.contract import BestRows, Floats, RowMask, Rows, SearchParams
 from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.index.scan.range_search import in_range
@@ -52,6 +53,8 @@ def search_scored(
     if not len(vectors) or (rows is not None and not len(rows)):
         return result
     for position, query in enumerate(queries):
+        if position:
+            check_cancelled()
         scored = vectors.scored(query, metric, rows)
         if "radius" in params:
             inside = np.flatnonzero(in_range(scored.scores, metric, params))

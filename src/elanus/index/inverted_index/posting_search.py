@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from elanus.base.errors import check
+from elanus.base.runtime.cancellation import until_cancelled
 from elanus.index.columns.sparse import ENTRY_BYTES, Dimensions, UnreadSparseVectors, query_terms
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, ExactIndex, Floats, RowMask, Rows, SearchParams
@@ -185,7 +186,7 @@ class InvertedIndex[L](ExactIndex, PlanningIndex):
             return self._rank(*self.best(self.find_lists(queries[0]), k, mask, scoring), k)
         by_query = list(map(self.find_lists, queries))
         self._prepare(by_query)
-        hits = [self._rank(*self.best(lists, k, mask, scoring), k) for lists in by_query]
+        hits = [self._rank(*self.best(lists, k, mask, scoring), k) for lists in until_cancelled(by_query)]
         hits.append(empty_best_rows(0, k, self.metric))
         return BestRows(*(np.concatenate(column) for column in zip(*hits, strict=True)))
 

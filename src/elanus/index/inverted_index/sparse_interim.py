@@ -15,6 +15,7 @@ import numpy as np
 
 from elanus.base.chunked_numpy import join_buffers
 from elanus.base.errors import check
+from elanus.base.runtime.cancellation import until_cancelled
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors, scored_cost_us
 from elanus.index.contract import BestRows, ExactIndex, Floats, ResolvedIndex, RowMask, Rows, SearchParams
@@ -162,7 +163,8 @@ class SparseInterim(ExactIndex, PlanningIndex):
         scoring = SparseScoringParams.of(params, self.metric)
         if len(queries) == 1:
             return self._search_one(queries[0], k, parts, scoring)
-        hits = [empty_best_rows(0, k, self.metric), *(self._search_one(query, k, parts, scoring) for query in queries)]
+        hits = [self._search_one(query, k, parts, scoring) for query in until_cancelled(queries)]
+        hits.append(empty_best_rows(0, k, self.metric))
         return BestRows(*map(np.concatenate, zip(*hits, strict=True)))
 
     def _search_one(self, query: np.ndarray, k: int, parts: _MaskedParts, scoring: SparseScoringParams) -> BestRows:

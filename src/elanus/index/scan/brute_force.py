@@ -29,6 +29,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from elanus.base.errors import InvariantError, check
+from elanus.base.runtime.cancellation import check_cancelled, until_cancelled
 from elanus.index.contract import BestRows, Bools, Floats, RowMask, Rows
 from elanus.index.scan.faiss_kernels import scan, scan_rows, score_pairs
 from elanus.index.vectors import BLOCK_FLOATS, Vectors, prepare
@@ -381,10 +382,10 @@ def _search(task: _Task) -> BestRows:
     query_count = len(task.queries)
     if task.row_count == 0 or query_count == 0:
         return empty_best_rows(query_count, task.k, task.metric)
+    if query_count == 1:
+        return _search_one(task, 0)
     if query_count <= FEW_QUERIES:
-        results = [_search_one(task, position) for position in range(query_count)]
-        if query_count == 1:
-            return results[0]
+        results = [_search_one(task, position) for position in until_cancelled(range(query_count))]
         return BestRows(
             np.concatenate([result.scores for result in results]), np.concatenate([result.rows for result in results])
         )
@@ -515,6 +516,7 @@ def _key_blocks(task: _Task, transposed: Floats, *, may_overflow: bool) -> Itera
     vectors = task.vectors
     span = task.part.slice_of(task.row_count)
     for start in range(span.start, span.stop, ROW_BLOCK):
+        check_cancelled()
         stop = min(start + ROW_BLOCK, span.stop)
         if task.keep is not None and not task.keep[start:stop].any():
             continue

@@ -16,6 +16,7 @@ import numpy as np
 
 from elanus.base.cache_miss import map_gathering_misses
 from elanus.base.errors import check
+from elanus.base.runtime.cancellation import until_cancelled
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Floats, RowMask, SearchParams
 from elanus.index.plans import IndexPlanner, PlanningIndex
@@ -138,7 +139,8 @@ class InterimIndex(PlanningIndex):
         """
         if mask is not None:
             return search_exact(self._vectors, queries, k, self.metric, mask)
-        results = map_gathering_misses(lambda query: self._search_one(query[None], k), queries)
+        each_query = queries if len(queries) == 1 else until_cancelled(queries)
+        results = map_gathering_misses(lambda query: self._search_one(query[None], k), each_query)
         return BestRows(
             np.concatenate([result.scores for result in results]), np.concatenate([result.rows for result in results])
         )

@@ -11,6 +11,7 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.runtime.cancellation import until_cancelled
 from elanus.index.contract import BestRows, Floats, RowMask, VectorIndex
 from elanus.index.plans import VectorSearch, VectorSearchPlan
 from elanus.index.profiling import note_index_search
@@ -44,7 +45,7 @@ class TwoBitEstimator:
         return self.plan(request.for_queries(request.queries, depth), mask).run(request)
 
     def _estimate(self, count: int, mask: RowMask | None, request: VectorSearch) -> BestRows:
-        results = [self._estimate_one(query[None], count, mask) for query in request.queries]
+        results = [self._estimate_one(query[None], count, mask) for query in until_cancelled(request.queries)]
         note_index_search(self._index, len(request.queries), count, {})
         return BestRows(*map(np.concatenate, zip(*results, strict=True)))
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from elanus.base.cache_miss import CacheMissError
 from elanus.base.errors import OverloadedError
+from elanus.base.limits import RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import LoopBudget, run_or_offload
 from elanus.base.telemetry.profile import record_apart, stage
@@ -32,15 +33,17 @@ from elanus.nodes.query.loaded_segments import LoadedSegments
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import SegmentExecutor
 from elanus.search.fulltext.bm25_stats import apply_local_idf, corpus_visibility
+from elanus.search.grouping.rounds import choose_first_k
 from elanus.search.merging.costs import estimate_merging, run_charged
 from elanus.search.merging.first_rows import merge_first_rows, needs_newest_check
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
 from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, record_wait
-from elanus.search.plan.drivers import SEGMENT_US
+from elanus.search.plan.drivers import SEGMENT_US, PausedPlan
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import SegmentSearchPlan, merged_on_node
+from elanus.search.sizing import HIT_BYTES
 from elanus.segment.cache.files import CachedSegmentFiles
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
@@ -169,7 +172,7 @@ class SealedReader:
         if isinstance(started, PendingRead):
             if plan.current.pending_us <= self._execution.inline_us_max:  # An idle loop would have run it.
                 self._window_us += plan.current.pending_us
-            return PendingRead(started.reason, partial(resume, [plan]))
+            return PendingRead(started.reason, partial(resume, [cast("PausedPlan[Any]", started.resume)]))
         self._execution.masks.note_soon(unbundled, SEGMENT_US + budget_us - budget.left_us)
         return started
 
@@ -180,7 +183,7 @@ class SealedReader:
         read: ShardRead,
         plan_of: _Planner,
         stage_name: str,
-        started: list[FilteredPlan[Any]] | None = None,
+        started: list[PausedPlan[Any]] | None = None,
     ) -> StartedRead:
         """Finish a read that had to wait: all segments at once or, if the file cache is too small, a few at a time.
 
@@ -217,7 +220,7 @@ class SealedReader:
         segments: Sequence[SealedSegment],
         new_plan: Callable[[], FilteredPlan[Any]],
         stage_name: str,
-        started: list[FilteredPlan[Any]] | None,
+        started: list[PausedPlan[Any]] | None,
         known: KnownScores,
     ) -> StartedRead:
         """Read all segments together, so that all data missing from the file cache is fetched in one batch."""
@@ -226,13 +229,12 @@ class SealedReader:
         viewed = list(map(self._files_of, segments)) if cache.is_limited else []
         fetch = partial(self._fetch, segments, known)
         if started and False in map(_IS_RESIDENT, segments):  # A file that it views may have been evicted since.
-            started.pop().abandon()
+            started.clear()
         with cache.reading(viewed):
             while True:
                 try:
                     if started:
-                        started[0].fetch = fetch
-                        result: StartedRead = await execution.offloader.run(started.pop())
+                        result: StartedRead = await started.pop()(fetch)
                         return result
                     plan = new_plan()
                     plan.fetch = fetch
@@ -274,7 +276,9 @@ class SealedReader:
         if vector is not None:  # A node-level function chain must run once, on the merged hits of all segments.
             read = replace(read, vector=replace(vector, node_chain=None))
         with stage(stage_name, segments=len(segments)):
-            parts = await self._lanes.each(segments, partial(self._read_segment, read, plan_of))
+            parts = await self._lanes.each(
+                segments, partial(self._read_segment, read, plan_of, part_count=len(segments))
+            )
         if vector is not None:
             return await run_or_offload(self._compute, merging_us(parts), merged_on_node, parts, vector)
         if len(parts) == 1:
@@ -295,10 +299,12 @@ class SealedReader:
         cost = estimate_merging(parts, read.order)
         return await run_charged(self._compute, self._memory, cost, merge_query_results, parts, read)
 
-    async def _read_segment(self, read: ShardRead, plan_of: _Planner, segment: SegmentReader) -> ReadResult:
+    async def _read_segment(
+        self, read: ShardRead, plan_of: _Planner, segment: SegmentReader, part_count: int = 1
+    ) -> ReadResult:
         async def attempt() -> ReadResult:
-            budget = LoopBudget(self._execution.inline_us_max)
-            return await finish(self._execution.start(plan_of([segment], read), budget, "steps"))
+            plan = plan_of([segment], _with_more_groups(read, segment, part_count))
+            return await finish(self._execution.start(plan, LoopBudget(self._execution.inline_us_max), "steps"))
 
         if not isinstance(segment, SealedSegment):
             return await attempt()
@@ -306,6 +312,25 @@ class SealedReader:
             return await self._files_of(segment).read(attempt)
         finally:
             self._loaded.note_decoded(segment)
+
+
+def _with_more_groups(read: ShardRead, segment: SegmentReader, part_count: int) -> ShardRead:
+    """Return the read for one of `part_count` segments whose results are merged later.
+
+    A group that is among the best of all segments may have members in one where it is not. So a group search takes the
+    groups of as many rows as it would examine with all segments together, as far as one response could hold them all.
+    """
+    vector = read.vector
+    grouping = None if vector is None else vector.grouping
+    if vector is None or grouping is None or part_count == 1:
+        return read
+    if grouping.size == 1 or grouping.is_strict or grouping.is_by_key:  # These lose nothing, or are filled later.
+        return read
+    hit_bytes = HIT_BYTES + sum(map(segment.value_bytes, read.output_field_ids))
+    bytes_max = read.answer_bytes_max or RESPONSE_BYTES_MAX
+    group_bytes = part_count * len(vector.queries) * grouping.size * hit_bytes
+    group_count = min(choose_first_k(vector.k, grouping), int(bytes_max / group_bytes))
+    return replace(read, vector=replace(vector, k=max(vector.k, group_count)))
 
 
 def _find_owner(segments: Sequence[SealedSegment], error: ObjectNotFoundError) -> int:

@@ -26,6 +26,7 @@ from typing import Any, Final
 import msgspec
 
 from elanus.base.cache_miss import CacheMissError, map_gathering_misses
+from elanus.base.runtime.cancellation import check_cancelled
 from elanus.base.runtime.core_shares import CORE_SHARES
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget, count_hand_offs
@@ -294,7 +295,13 @@ class ReadPlan[T](msgspec.Struct, eq=False):
         self._repeated, self._missed = self._repeated + self._missed, ()
 
     def abandon(self) -> None:
-        """Drop the unfinished steps, whose reference cycle with the plan would keep files mapped."""
+        """End the unfinished steps, which may hold a claim on memory.
+
+        Their reference cycle with the plan would also keep files mapped.
+        """
+        for steps in self._segment_of:
+            steps.close()
+        self._pending = None
         self._missed = self._repeated = ()
         self._segment_of = {}
         self._at_barrier = []
@@ -502,6 +509,30 @@ class Offloader:
             return await self._compute.run(function, *arguments)
 
 
+class PausedPlan[T]:
+    """The owner of a plan that has left the event loop. Call it to run the rest.
+
+    A read may be cancelled, or fail in another source, at any time before that. Dropping this then abandons the plan.
+    """
+
+    __slots__ = ("_offloader", "_plan")
+
+    def __init__(self, offloader: Offloader, plan: ReadPlan[T]) -> None:
+        self._offloader = offloader
+        self._plan: ReadPlan[T] | None = plan
+
+    async def __call__(self, fetch: Callable[[CacheMissError], Awaitable[None]] | None = None) -> T:
+        """Return the plan's result. `fetch` replaces its function for cache misses."""
+        plan, self._plan = self._plan, None
+        assert plan is not None
+        plan.fetch = fetch or plan.fetch
+        return await self._offloader.run(plan)
+
+    def __del__(self) -> None:
+        if self._plan is not None:
+            self._plan.abandon()
+
+
 def _take_batch(plan: ReadPlan[Any]) -> list[tuple[Steps[None], Step]]:
     """Collect work from several of a read's segments, until there is enough to be worth handing to a thread.
 
@@ -531,6 +562,7 @@ def _call_waiting(waiting: deque[tuple[int, Callable[[], Any]]], outcomes: list[
 
 def _try_call(call: Callable[[], Any]) -> Any:
     """Return the call's result, or the CacheMissError that it raised."""
+    check_cancelled()
     try:
         return call()
     except CacheMissError as miss:

@@ -251,6 +251,13 @@ class System(ABC):
         """Make the calling thread yield to the other threads of this process."""
         return
 
+    def try_set_session_priority(self, niceness: int) -> bool:
+        """Make a daemon's whole session yield to other sessions, or with 0 stop that. Return False to be called again.
+
+        It matters only where a thread's priority counts within its session alone.
+        """
+        return True
+
     def set_time_slice(self, seconds: float) -> None:
         """Set the scheduler time slice of the calling thread and the threads it starts; 0 restores the default."""
         return

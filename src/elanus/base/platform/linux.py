@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import mmap
 import os
 import re
@@ -30,6 +31,7 @@ _PR_SET_PDEATHSIG: Final = 1
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
+_AUTOGROUP: Final = "/proc/self/autogroup"
 _SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274}
 """The syscall number of sched_setattr(2) by architecture; few C libraries have a wrapper."""
 _THREADS: Final = Path("/proc/self/task")
@@ -186,6 +188,15 @@ class Linux(Posix):
     # --- scheduling -------------------------------------------------------------------------------------------------
     def lower_thread_priority(self, niceness: int) -> None:
         os.nice(niceness)  # Linux keeps a nice value for each thread.
+
+    def try_set_session_priority(self, niceness: int) -> bool:
+        """With autogroups, the scheduler first divides the time among sessions. Their priority may also rise again."""
+        try:
+            if os.getsid(0) != os.getsid(os.getppid()):  # Otherwise the session is its parent's too.
+                Path(_AUTOGROUP).write_text(str(niceness), encoding="ascii")
+        except OSError as error:  # The kernel may lack autogroups. It takes ten changes a second, from all users.
+            return error.errno != errno.EAGAIN
+        return True
 
     def set_time_slice(self, seconds: float) -> None:
         """Has no effect before Linux 6.12, or if the container forbids it."""

@@ -94,6 +94,11 @@ class ThreadPool:
             self._pending -= 1
             del future  # Its exception's traceback has this frame.
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a call runs, or waits for a thread."""
+        return bool(self._unfinished)
+
     def shrink(self, kept_count: int) -> None:
         """End the threads beyond `kept_count` that no call has needed since the last time."""
         self._end_threads(max(kept_count, self._unfinished_peak))
@@ -255,6 +260,11 @@ class PoolCompute:
     async def run_build[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Implement `Compute.run_build`."""
         return await self._background.run(LONG_WORK.run, partial(function, *arguments))
+
+    @property
+    def has_background_work(self) -> bool:
+        """Whether a build, flush, merge or other job runs."""
+        return self._background.is_busy or self._low_priority.is_busy
 
     def shrink(self, cores: int) -> None:
         """End the serving threads beyond those of this many cores that no call has needed since the last time."""

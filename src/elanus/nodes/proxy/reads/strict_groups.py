@@ -13,12 +13,14 @@ from typing import Final, NamedTuple
 import msgspec
 import numpy as np
 
+from elanus.base.limits import RESPONSE_BYTES_MAX
 from elanus.model.reads import Hits, ShardRead
 from elanus.search.grouping.reduce import group_begins, group_codes, groups_of, merge_searched
 from elanus.search.merging.reduce import concatenate_hits
+from elanus.search.sizing import HIT_BYTES
 
 MEMBERS_MAX: Final = 1 << 20
-"""Maximum hits per follow-up search, unless a single query needs more."""
+"""Maximum hits per follow-up search, unless a single query needs more. They also fill at most half of a response."""
 
 
 class FurtherRead(NamedTuple):
@@ -44,7 +46,9 @@ def further_reads(read: ShardRead, hits: Hits) -> Sequence[FurtherRead]:
     """Build the searches for the members of the groups in `hits`."""
     vector = read.vector
     assert vector is not None and vector.grouping is not None
-    step = max(1, int((MEMBERS_MAX / (vector.k * vector.grouping.size)) ** 0.5))
+    hit_bytes = HIT_BYTES + hits.nbytes // max(1, len(hits.scores))
+    members_max = min(MEMBERS_MAX, (read.answer_bytes_max or RESPONSE_BYTES_MAX) // (2 * hit_bytes))
+    step = max(1, int((members_max / (vector.k * vector.grouping.size)) ** 0.5))
     bounds = np.r_[0, np.cumsum(hits.counts)]
     reads = []
     for start in range(0, len(hits.counts), step):

@@ -163,9 +163,7 @@ class QueryViews(Service):
         leader = self.leader
         record = leader.catalog.collection(request).record
         load = leader.catalog.loads.get(record.collection_id)
-        if load is None:
-            raise CollectionNotLoadedError(record.name)
-        return replica_replies(leader, record, load.record)
+        return () if load is None else replica_replies(leader, record, load.record)
 
 
 # --- replicas -------------------------------------------------------------------------------------------------------

@@ -5,12 +5,13 @@ from __future__ import annotations
 import hashlib
 import pickle
 import re
+import sys
 from collections.abc import Collection, Mapping, Sequence, Sized
 from contextlib import suppress
 from datetime import tzinfo
 from functools import lru_cache
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -63,6 +64,8 @@ A read binds its filter at the proxy, the delegator and the query nodes, which m
 predicates and listed values count as the characters that would take as much memory.
 """
 LONG_ENTRIES_MAX: Final = 256
+MEASUREMENTS_BYTES_MAX: Final = 4 * MIB
+"""The names of templates in the cache of filters' sizes."""
 _CHARACTER_US: Final = 2.0
 _LISTED_CHARACTER_US: Final = 0.04
 """The cost of a character in a list of strings that the lexer decodes as JSON."""
@@ -207,29 +210,59 @@ def bound_parsed_bytes(text: str, templates: Mapping[str, object]) -> int:
     return size_bytes
 
 
+class _Measurement(NamedTuple):
+    """The memory of a parsed filter without its template values, and the templates that are text matches' queries."""
+
+    size_bytes: int
+    analyzed_templates: tuple[str, ...] = ()
+
+
+_MEASUREMENTS: Final = LruCache[tuple[int, int], _Measurement](MEMO_ENTRIES_MAX, bytes_max=MEASUREMENTS_BYTES_MAX)
+"""By a text's length and hash, so that it holds no text. A collision would only misjudge a filter's memory."""
+
+
+def estimating_us(text: str) -> float:
+    """Estimate the cost of `estimate_parsed_bytes`."""
+    return 0.0 if (len(text), hash(text)) in _MEASUREMENTS else _CHARACTER_US * len(text)
+
+
 def estimate_parsed_bytes(text: str, templates: Mapping[str, object], bytes_max: int) -> int:
     """Estimate the memory of a filter while it is parsed and bound, but stop counting above `bytes_max`."""
+    key = len(text), hash(text)
+    measured = _MEASUREMENTS.get(key)
+    if measured is None:
+        measured = _measure(text, bytes_max)
+        if measured.size_bytes + _TOKEN_BYTES <= bytes_max:  # Otherwise the count may be incomplete.
+            _MEASUREMENTS.put(key, measured, sum(map(sys.getsizeof, measured.analyzed_templates)))
+    queries = map(templates.get, measured.analyzed_templates)
+    character_count = sum(len(query) for query in queries if isinstance(query, str))
+    return measured.size_bytes + _ANALYZED_CHARACTER_BYTES * character_count
+
+
+def _measure(text: str, bytes_max: int) -> _Measurement:
     size_bytes = _TEXT_COPIES * len(text) + weigh_marks(text, _MARK_BYTES)
     if size_bytes > bytes_max:
-        return size_bytes
+        return _Measurement(size_bytes)
     try:
         tokens = tokenize(text, (bytes_max - size_bytes) // _TOKEN_BYTES)
     except FilterError:  # The parser ends at the same place, with no more than the tokens before it.
-        return size_bytes
-    return size_bytes + _TOKEN_BYTES * len(tokens) + _ANALYZED_CHARACTER_BYTES * _count_analyzed(tokens, templates)
+        return _Measurement(size_bytes)
+    queries = _list_analyzed(tokens)
+    size_bytes += _TOKEN_BYTES * len(tokens)
+    size_bytes += _ANALYZED_CHARACTER_BYTES * sum(len(query.value) for query in queries if query.kind == "string")
+    return _Measurement(size_bytes, tuple(query.value for query in queries if query.kind == "template"))
 
 
-def _count_analyzed(tokens: Sequence[Token], templates: Mapping[str, object]) -> int:
-    """Count the characters of the text matches' queries. Each is the first string or template after its function."""
-    count, is_query = 0, False
+def _list_analyzed(tokens: Sequence[Token]) -> list[Token]:
+    """Return the text matches' queries. Each is the first string or template after its function."""
+    queries, is_query = [], False
     for token in tokens:
         if token.kind == "name" and _TEXT_MATCH.match(token.value[0]):
             is_query = True
         elif is_query and token.kind in ("string", "template"):
-            query = token.value if token.kind == "string" else templates.get(token.value)
-            count += len(query) if isinstance(query, str) else 0
+            queries.append(token)
             is_query = False
-    return count
+    return queries
 
 
 @lru_cache(maxsize=1)  # Each role of the process asks in turn.

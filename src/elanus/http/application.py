@@ -86,6 +86,8 @@ class HttpRequest:
     headers: Headers
     body: bytes
     peer: Peer
+    paused_s: float = 0.0
+    """How long the body was not read, because of `Site.may_receive`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,3 +118,5 @@ class Site:
     """Whether a client may upgrade to the protocol of `direct.py`."""
     is_backlogged: Callable[[Peer], bool] = lambda _: False
     """Returns whether so many of a connection's requests wait that it should get no further flow control window."""
+    may_receive: Callable[[int], bool] = lambda _: True
+    """Returns whether more of a large HTTP/1.1 body may be read, given the size of the earlier incomplete ones."""

@@ -13,6 +13,7 @@ from elanus.http.direct import DirectConnection
 from elanus.http.direct_frames import PROTOCOL, TARGET
 from elanus.http.idle_timeout import StallTimeout
 from elanus.http.server_state import ServerState
+from elanus.http.uploads import PAUSE_S
 
 LINGER_S: Final = 0.25
 """For this long after a response, a retired connection stays open. HTTP/1.1 can announce a close only in a response,
@@ -33,6 +34,9 @@ class Http1Connection(asyncio.Protocol):
         self._body_bytes = 0
         self._task: asyncio.Task[HttpResponse] | None = None
         self._is_paused = False
+        self._upload_timer: asyncio.TimerHandle | None = None
+        """Is set while the body is not read for lack of memory."""
+        self._upload_paused_s = 0.0
         self._is_ending = False
         self._moved = 0
         self._responded = 0
@@ -70,7 +74,7 @@ class Http1Connection(asyncio.Protocol):
             self._next()
 
     def has_request(self) -> bool:
-        return self._task is not None or self._waits()
+        return self._task is not None or self._upload_timer is not None or self._waits()
 
     def retire(self) -> None:
         """Close after the request in flight, or after the next one if the connection is in active use."""
@@ -91,7 +95,7 @@ class Http1Connection(asyncio.Protocol):
 
     def _waits(self) -> bool:
         is_idle = self._protocol.their_state is h11.IDLE and not self._protocol.trailing_data[0]
-        return self._is_paused or (self._task is None and not is_idle)
+        return self._is_paused or (self._task is None and self._upload_timer is None and not is_idle)
 
     def _progress(self) -> tuple[int, int]:
         unsent = self._transport.get_write_buffer_size()
@@ -105,12 +109,27 @@ class Http1Connection(asyncio.Protocol):
                 if event is h11.NEED_DATA:
                     if self._protocol.they_are_waiting_for_100_continue:
                         self._send(h11.InformationalResponse(status_code=100, headers=[]))
+                    if self._upload_timer is None and not self._host.uploads.may_continue(self, self._body_bytes):
+                        self._transport.pause_reading()
+                        self._pause_upload()
                     return
                 if event is h11.PAUSED:
                     return
                 self._take(event)
         except h11.RemoteProtocolError as error:
             self._refuse(error.error_status_hint, f"{error}\n")
+
+    def _pause_upload(self) -> None:
+        self._upload_timer = self._host.loop.call_later(PAUSE_S, self._resume_upload, self._host.loop.time())
+
+    def _resume_upload(self, since_s: float) -> None:
+        self._upload_paused_s += self._host.loop.time() - since_s
+        if not self._host.uploads.may_continue(self, self._body_bytes):
+            self._pause_upload()
+            return
+        self._upload_timer = None
+        self._idle_timeout.schedule_check()
+        self._transport.resume_reading()
 
     def _take(self, event: Any) -> None:
         if isinstance(event, h11.Request):
@@ -151,9 +170,9 @@ class Http1Connection(asyncio.Protocol):
         body = b"".join(self._body)
         self._free()
         self._transport.pause_reading()
-        whole = HttpRequest(
-            request.method.decode(), request.target.decode("latin-1"), tuple(request.headers), body, self._peer
-        )
+        method, target = request.method.decode(), request.target.decode("latin-1")
+        whole = HttpRequest(method, target, tuple(request.headers), body, self._peer, self._upload_paused_s)
+        self._upload_paused_s = 0.0
         self._task = self._host.loop.create_task(_encode_response(self._host.site.respond(whole)))
         self._task.add_done_callback(partial(self._done, request))
 
@@ -210,6 +229,10 @@ class Http1Connection(asyncio.Protocol):
         self._host.usage.buffered_bytes -= self._body_bytes
         self._body_bytes = 0
         self._body = []
+        self._host.uploads.end(self)
+        if self._upload_timer is not None:
+            self._upload_timer.cancel()
+            self._upload_timer = None
 
 
 def _is_direct_upgrade(request: h11.Request) -> bool:

@@ -12,6 +12,7 @@ from elanus.http.application import HttpResponse, Site
 from elanus.http.flow_control import Usage
 from elanus.http.headers import Headers
 from elanus.http.limits import HttpLimits
+from elanus.http.uploads import Uploads
 
 NO_CONTENT: Final = 204
 
@@ -42,6 +43,7 @@ class ServerState:
         self.limits = limits
         self.report = report
         self.usage = Usage()
+        self.uploads = Uploads(site.may_receive)
         self.connections: dict[Connection, asyncio.TimerHandle | None] = {}
         """Open connections, each with the timer that retires it at its maximum age."""
         self.connections_max = limits.connections_max or sys.maxsize

@@ -59,9 +59,11 @@ def claim_memory(memory: MemoryBudget, size_bytes: int, advice: str) -> Abstract
     return memory.claim(size_bytes)
 
 
-async def wait_and_claim(memory: MemoryBudget, size_bytes: int, advice: str) -> AbstractContextManager[None]:
-    """Like `claim_memory`, but wait for room. It is for the steps before a read's reservation."""
+async def wait_and_claim(
+    memory: MemoryBudget, size_bytes: int, advice: str, body_bytes: int = 0
+) -> AbstractContextManager[None]:
+    """Like `claim_memory`, for the steps before a read's reservation, which wait for room (`MemoryBudget.prepare`)."""
+    if size_bytes <= SMALL_REQUEST_BYTES:
+        return _UNCLAIMED
     check_request_bytes(memory, size_bytes, advice)
-    if size_bytes > memory.step_bytes_max:
-        await memory.wait_for_room(size_bytes)
-    return claim_memory(memory, size_bytes, advice)
+    return await memory.prepare(size_bytes, body_bytes)

@@ -15,9 +15,12 @@ import numpy as np
 from google.protobuf.descriptor import FieldDescriptor
 
 from elanus.base.chunked_numpy import weigh_marks
+from elanus.base.limits import KIB, MIB
+from elanus.base.process.memory_budget import SMALL_REQUEST_BYTES, Purpose
 from elanus.base.protobuf import NonCanonicalError, read_varint
-from elanus.base.runtime.cancellation import check_cancelled
+from elanus.base.runtime.cancellation import check_cancelled, until_cancelled
 from elanus.base.runtime.interfaces import Runtime
+from elanus.model.errors import RequestError
 from elanus.model.read_limits import wait_and_claim
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import messages
@@ -29,8 +32,15 @@ ITEM_BYTES: Final = 128
 """What a string takes, or any other single field: in protobuf's array, as a Python object, and in later copies."""
 _MESSAGE_BYTES: Final = 512
 _NUMBER_BYTES: Final = 80
-_JSON_BYTES: Final = {b",": 64, b"[": 80, b"{": 200, b'"': 32}
+_JSON_BYTES: Final = {b"[": 80, b"{": 200, b'"': 32}
 """What a JSON value takes, by the marks that show it. Those in strings count too, since many strings hold JSON."""
+_JSON_ITEM_BYTES: Final = 40
+"""What a comma stands for: a number as a Python object, and its place in a list and in a column."""
+_SHORT_ITEM_EXPANSION: Final = 9
+"""Items of fewer than five bytes take about this multiple of their size, since small integers are shared."""
+_TEXT_COPIES: Final = 3
+"""A written string is a Python object, a column's value and a part of the WAL's record."""
+_SCANNED_BYTES: Final = 256 * KIB
 _EXPANSION_MAX: Final = _MESSAGE_BYTES // 2
 """No estimate exceeds this multiple of a request's size."""
 _HELD_MESSAGES: Final = {"placeholder_group": "PlaceholderGroup"}
@@ -49,13 +59,54 @@ async def claim_decoding(runtime: Runtime, data: bytes, estimate: Estimate) -> A
     memory = runtime.memory
     if _EXPANSION_MAX * len(data) <= memory.request_bytes_max // 4:
         return nullcontext()
-    size_bytes = await runtime.compute.run(estimate, data, memory.request_bytes_max)
-    return await wait_and_claim(memory, size_bytes, "send fewer values at once")
+    with memory.count_body(len(data)):
+        size_bytes = await runtime.compute.run(estimate, data, memory.request_bytes_max)
+        return await wait_and_claim(memory, size_bytes, "send fewer values at once", len(data))
+
+
+async def claim_write(runtime: Runtime, data: bytes, purpose: Purpose, waited_s: float) -> AbstractContextManager[None]:
+    """Return the claim on the memory of a write in JSON, whose body was held up for `waited_s`.
+
+    Raises RequestError if it could never fit, and otherwise as `MemoryBudget.prepare_write` does.
+    """
+    memory = runtime.memory
+    if _EXPANSION_MAX * len(data) <= memory.step_bytes_max:
+        return nullcontext()
+    with memory.count_body(len(data)):
+        size_bytes = await runtime.compute.run(estimate_written_bytes, data)
+        if size_bytes <= SMALL_REQUEST_BYTES:
+            return nullcontext()
+        if size_bytes > memory.write_bytes_max:
+            raise RequestError(
+                f"the request needs more than the {memory.limit_bytes // MIB} MiB of memory that this server has: "
+                "write fewer rows or values at once, or raise memory.limit (--memory)"
+            )
+        return await memory.prepare_write(size_bytes, purpose, len(data), waited_s)
+
+
+def estimate_written_bytes(data: bytes) -> int:
+    """Estimate the memory of a write in JSON. Its strings are data, so only their length counts."""
+    size_bytes, is_in_string, escape = 0, False, b""
+    for start in until_cancelled(range(0, len(data), _SCANNED_BYTES)):
+        chunk = (escape + data[start : start + _SCANNED_BYTES]).replace(b"\\\\", b"_").replace(b'\\"', b"_")
+        escape = b"\\" if chunk.endswith(b"\\") else b""
+        pieces = chunk.split(b'"')
+        outside = b"".join(pieces[is_in_string::2])
+        quote_count = len(pieces) - 1
+        size_bytes += _weigh_json(outside) + _JSON_BYTES[b'"'] * quote_count
+        size_bytes += _TEXT_COPIES * (len(chunk) - len(outside) - quote_count)
+        is_in_string ^= quote_count % 2 == 1
+    return size_bytes
 
 
 def estimate_json_bytes(data: bytes, bytes_max: int) -> int:
     """Estimate the memory of a JSON text as Python objects. Counting is so fast that it never stops early."""
-    return weigh_marks(data, _JSON_BYTES)
+    return _weigh_json(data)
+
+
+def _weigh_json(text: bytes) -> int:
+    item_bytes = min(weigh_marks(text, {b",": _JSON_ITEM_BYTES}), _SHORT_ITEM_EXPANSION * len(text))
+    return item_bytes + weigh_marks(text, _JSON_BYTES)
 
 
 def message_estimator(method: str) -> Estimate:
@@ -84,7 +135,7 @@ def _estimate_message_bytes(descriptor: Any, data: bytes, bytes_max: int) -> int
                     if field is None:
                         continue
                     if field.is_json:
-                        size_bytes += weigh_marks(data[start:position], _JSON_BYTES)
+                        size_bytes += _weigh_json(data[start:position])
                     elif field.message is None:
                         size_bytes += _NUMBER_BYTES * _count_packed(data, start, position, field.width)
                     else:

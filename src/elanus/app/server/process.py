@@ -70,7 +70,8 @@ class Host:
             initialize_background=self._initialize_background_thread,
             task_cores=self.building_threads,
         )
-        memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes, page_cache_bytes)
+        limit_bytes, write_share = settings.memory.limit_bytes(), settings.quotas.memory_share_max
+        memory = MemoryBudget(limit_bytes, runtime.clock, server_memory_bytes, page_cache_bytes, write_share)
         self.runtime: RealRuntime = replace(runtime, memory=memory)
         runtime.calls.join_budget(memory)
         self._heap = HeapGrowth()

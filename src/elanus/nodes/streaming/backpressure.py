@@ -8,6 +8,7 @@ from typing import Final
 from elanus.base.errors import DiskFullError, ElanusError, OverloadedError
 from elanus.base.limits import MIB
 from elanus.base.process.memory_budget import RECLAIM_SHARE, AdmissionQueue
+from elanus.nodes.protocols.contracts import ShardWrite
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.limits import GROWING_SHARE_STALL, StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannels
@@ -28,22 +29,29 @@ class Backpressure:
         self._channels = channels
         self._budget = storage.runtime.memory
         self._queue = AdmissionQueue(self._budget)
-
-    async def wait_for_memory(self) -> None:
-        """Return when a write may enter its channel's queue. Raises MemoryFullError if flushes make no room in time."""
         if self._budget.limit_bytes:
-            await self._queue.wait_until(self._free_space)
+            self._budget.stall_writes_while(self._is_stalled)
 
-    def _free_space(self) -> bool:
+    async def wait_for_memory(self, write: ShardWrite) -> None:
+        """Return when a write may enter its channel's queue. Raises MemoryFullError if flushes make no room in time."""
+        if self._budget.limit_bytes and not self._budget.has_admitted_rows():
+            await self._queue.wait_until(self._free_space, held_bytes=0 if write.batch is None else write.batch.nbytes)
+
+    def _free_space(self, behind_bytes: int) -> bool:
+        """The rows of the writes behind this one do not count: only admitting them frees their memory."""
         # The growing rows are part of the memory in use, so below all these shares there is nothing to check.
         if self._budget.recent_share() <= min(RECLAIM_SHARE, GROWING_SHARE_STALL, self._limits.memory_share_max):
             return True
         self._budget.start_reclaim()
-        is_stalled = sum(self._channels.owned_bytes()) > GROWING_SHARE_STALL * self._budget.limit_bytes
-        return not is_stalled and not self._is_memory_full()
+        return not self._is_stalled() and not self._is_memory_full(behind_bytes)
 
-    def _is_memory_full(self) -> bool:
-        return self._budget.used_share() > self._limits.memory_share_max and self._limits.memory_share_max < 1.0
+    def _is_stalled(self) -> bool:
+        return sum(self._channels.owned_bytes()) > GROWING_SHARE_STALL * self._budget.limit_bytes
+
+    def _is_memory_full(self, uncounted_bytes: int = 0) -> bool:
+        share_max, budget = self._limits.memory_share_max, self._budget
+        is_limited = share_max < 1.0 and budget.limit_bytes > 0
+        return is_limited and budget.used_bytes() - uncounted_bytes > share_max * budget.limit_bytes
 
     def check(self, shard: Shard, *, is_delete: bool = False) -> None:
         """Raise OverloadedError if the shard has too much growing data, or DiskFullError if the disk is nearly full."""

@@ -259,7 +259,7 @@ class StreamingNode:
 
     async def write(self, write: ShardWrite) -> WriteReply:
         if not write.precedes_swap:
-            await self.backpressure.wait_for_memory()
+            await self.backpressure.wait_for_memory(write)
         opened = self._channels.of_shard(write.vchannel)
         channel = opened.channel
         shard = channel.shards.get(write.vchannel)

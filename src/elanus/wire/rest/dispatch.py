@@ -7,7 +7,7 @@ routing and timeout failures.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import nullcontext
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Final
 from urllib.parse import parse_qsl, urlsplit
@@ -16,6 +16,7 @@ import msgspec
 
 from elanus.base.errors import MESSAGE_CHARACTERS_MAX, ElanusError, abbreviate
 from elanus.base.lru import LruCache
+from elanus.base.process.memory_budget import Purpose
 from elanus.base.process.worker_pool import WorkerPool
 from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import HttpRequest, HttpResponse
@@ -26,7 +27,7 @@ from elanus.quotas.errors import RateLimitError
 from elanus.wire.auth.login_failure import LoginFailure
 from elanus.wire.console import assets
 from elanus.wire.dispatch import RpcDispatcher
-from elanus.wire.request_size import claim_decoding, estimate_json_bytes
+from elanus.wire.request_size import claim_decoding, claim_write, estimate_json_bytes
 from elanus.wire.rest import bodies, version1
 from elanus.wire.rest.administration import RestHandler
 from elanus.wire.rest.caller import RestCaller, RestResponse
@@ -47,8 +48,7 @@ TIMEOUT_S: Final = 30.0
 TIMEOUT_S_MAX: Final = 3600.0
 LOGGED_MEMBERS_MAX: Final = 256
 """An ignored member of a route is logged once, as long as it is among this many."""
-_WRITE_BODIES: Final = (bodies.InsertBody, bodies.DeleteBody, version1.DeleteBody, EditBody)
-"""They are decoded whatever their items take."""
+_EDIT_BODIES: Final = (bodies.DeleteBody, version1.DeleteBody, EditBody)
 _VERSION_2: Final = "/v2/vectordb/"
 _VERSION_1: Final = "/v1/vector/"
 _JSON: Final[Headers] = ((b"content-type", b"application/json; charset=utf-8"), (b"x-content-type-options", b"nosniff"))
@@ -129,7 +129,7 @@ class RestDispatcher:
         if found is None:
             return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
         sender = self._sender(request, headers)
-        response = await self._respond(path, found, data, sender, headers, parts.query)
+        response = await self._respond(path, found, data, sender, headers, parts.query, request.paused_s)
         if isinstance(response, HttpResponse):
             if response.status == 401 and self._calls.observer is not None:
                 self._calls.observer.report_unauthenticated(path, sender)
@@ -162,6 +162,7 @@ class RestDispatcher:
         sender: Caller,
         headers: Mapping[bytes, bytes],
         query: str = "",
+        paused_s: float = 0.0,
     ) -> Any:
         """Run the route's handler and return its result, or an error response."""
         caller = RestCaller(
@@ -185,8 +186,7 @@ class RestDispatcher:
             check = choose_check(path, is_own=is_own)
             if check is not None and query:
                 check.check_query(parse_qsl(query, keep_blank_values=True))
-            is_write = issubclass(kind, _WRITE_BODIES)
-            with nullcontext() if is_write else await caller.claim(data, estimate_json_bytes):
+            with await self._claim_body(kind, data, paused_s):
                 body = await caller.converted(len(data), body_of, kind, data, check)
                 warnings = self._warn_of_members(path, check.ignored) if check is not None and is_own else []
                 result = await answering(as_principal(caller, body), body)
@@ -211,6 +211,13 @@ class RestDispatcher:
         except Exception as error:
             self._calls.report(error)
             return _error_response(500, INTERNAL_CODE, INTERNAL_TEXT)
+
+    async def _claim_body(self, kind: type, data: bytes, paused_s: float) -> AbstractContextManager[None]:
+        if issubclass(kind, bodies.InsertBody):
+            return await claim_write(self.runtime, data, Purpose.ROWS, paused_s)
+        if issubclass(kind, _EDIT_BODIES):
+            return await claim_write(self.runtime, data, Purpose.EDIT, paused_s)
+        return await claim_decoding(self.runtime, data, estimate_json_bytes)
 
     def _warn_of_members(self, path: str, ignored: list[str]) -> list[str]:
         """Log the ignored members that are new, and return the reply's warnings."""

@@ -150,7 +150,7 @@ class HttpServer:
         bound.
         """
         site = require_token(self._build_site(), self.token, self._reader_token) if self.token else self._build_site()
-        site = replace(site, is_backlogged=self._is_backlogged)
+        site = replace(site, is_backlogged=self._is_backlogged, may_receive=self._runtime.memory.may_receive)
         limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large, connections_max=connections_max())
         self._server = server = Server(site, report=self.calls.report, limits=limits)
         server.set_clock(lambda: self._runtime.clock.now_ms() / 1000)

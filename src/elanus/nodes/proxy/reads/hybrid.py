@@ -8,7 +8,6 @@ grow with the offset: all pages are slices of one ranking, which ends with the s
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
 from typing import Final, NamedTuple
 
 import msgspec
@@ -22,7 +21,7 @@ from elanus.model.chains import Chain
 from elanus.model.columns import Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.limiting_words import SEARCH_ADVICE, check_ignored_parameters
-from elanus.model.read_limits import check_option_bytes, check_sub_search_count, claim_memory
+from elanus.model.read_limits import check_option_bytes, check_request_bytes, check_sub_search_count
 from elanus.model.read_shape import encode_shape
 from elanus.model.reads import Grouping, Hits, ShardRead
 from elanus.model.requests import HybridSearchRequest, OutgoingField, SearchReply, SearchRequest
@@ -291,8 +290,8 @@ def _rows_of(singles: Sequence[_SubSearch], parts: Sequence[Hits]) -> list[Hits]
     ]
 
 
-def claim_searches(memory: MemoryBudget, request: HybridSearchRequest) -> AbstractContextManager[None]:
-    """Return the claim on the memory of the sub-searches' plans, each of which resolves the names that they share.
+def estimate_plan_bytes(memory: MemoryBudget, request: HybridSearchRequest) -> int:
+    """Estimate the memory of the sub-searches' plans, each of which resolves the names that they share.
 
     Raises RequestError if the sub-searches are too many, or their options too long.
     """
@@ -302,7 +301,8 @@ def claim_searches(memory: MemoryBudget, request: HybridSearchRequest) -> Abstra
     shared_bytes = len(encode_shape((request.output_fields, request.partitions, request.rank_params)))
     check_option_bytes(len(encode_shape(own)) + shared_bytes)
     size_bytes = _PLAN_EXPANSION * shared_bytes * len(request.requests)
-    return claim_memory(memory, size_bytes, "send fewer searches, output fields or partitions")
+    check_request_bytes(memory, size_bytes, "send fewer searches, output fields or partitions")
+    return size_bytes
 
 
 def _query_count(request: HybridSearchRequest) -> int:

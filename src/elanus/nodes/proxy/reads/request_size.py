@@ -9,8 +9,9 @@ from typing import Any, Final
 
 from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Compute, Runtime
-from elanus.expr.filters import bound_parsed_bytes, estimate_parsed_bytes
-from elanus.model.read_limits import check_option_bytes, wait_and_claim
+from elanus.base.runtime.offload import run_or_offload
+from elanus.expr.filters import bound_parsed_bytes, estimate_parsed_bytes, estimating_us
+from elanus.model.read_limits import check_option_bytes, check_request_bytes, wait_and_claim
 from elanus.model.read_shape import encode_shape
 from elanus.model.requests import HybridSearchRequest, QueryRequest, SearchRequest
 
@@ -22,6 +23,7 @@ INLINE_OPTION_BYTES_MAX: Final = KIB
 _SHORT_CHARACTERS_MAX: Final = 2048
 """Such a filter takes less than a MiB, which is never claimed."""
 _UNCLAIMED: Final = nullcontext()
+_ADVICE: Final = "send a shorter filter"
 
 
 async def run_by_size[T](compute: Compute, options: object, resolve: Callable[..., T], *arguments: Any) -> T:
@@ -37,21 +39,24 @@ async def run_by_size[T](compute: Compute, options: object, resolve: Callable[..
 
 
 async def claim_filters(
-    runtime: Runtime, request: SearchRequest | HybridSearchRequest | QueryRequest
+    runtime: Runtime, request: SearchRequest | HybridSearchRequest | QueryRequest, plan_bytes: int = 0
 ) -> AbstractContextManager[None]:
-    """Return the claim on the memory of the request's parsed filters. Raises as `wait_and_claim` does.
+    """Return the claim on the memory of the request's parsed filters, and of a hybrid search's plans.
 
-    They are measured only if their length alone does not show that they are harmless.
+    Filters are measured only if their length alone does not show that they are harmless, and only once. Raises as
+    `wait_and_claim` does.
     """
     if not isinstance(request, HybridSearchRequest):
         is_short = len(request.filter) <= _SHORT_CHARACTERS_MAX and not request.templates
         if is_short and (isinstance(request, QueryRequest) or request.function_score is None):
             return _UNCLAIMED
     filters, memory = _list_filters(request), runtime.memory
-    if sum(starmap(bound_parsed_bytes, filters)) <= memory.step_bytes_max:
-        return _UNCLAIMED
-    size_bytes = await runtime.compute.run(_estimate_all, filters, memory.request_bytes_max)
-    return await wait_and_claim(memory, size_bytes, "send a shorter filter")
+    size_bytes = 0
+    if sum(starmap(bound_parsed_bytes, filters)) > memory.step_bytes_max:
+        cost_us = sum(estimating_us(text) for text, _ in filters)
+        size_bytes = await run_or_offload(runtime.compute, cost_us, _estimate_all, filters, memory.request_bytes_max)
+        check_request_bytes(memory, size_bytes, _ADVICE)
+    return await wait_and_claim(memory, min(size_bytes + plan_bytes, memory.request_bytes_max), _ADVICE)
 
 
 def _list_filters(request: SearchRequest | HybridSearchRequest | QueryRequest) -> list[_FilterText]:

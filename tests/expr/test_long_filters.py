@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -126,3 +127,12 @@ def test_a_list_of_strings_keeps_every_character(odd: str) -> None:
     text = "s in [" + ", ".join(f'"{text}"' for text in texts) + "]"
     assert filters.field_values(parse_filter(text, SCHEMA), _id("s")) == sorted(texts)
     assert filters.parsing_us(text, None) < filters.parsing_us("x" * len(text), None) / 20
+
+
+def test_a_long_filter_is_measured_once() -> None:
+    text = " or ".join(f"text_match(name, {{q}}) and id == {key}" for key in range(1000))
+    with patch.object(filters, "tokenize", side_effect=filters.tokenize) as tokenize:
+        assert filters.estimate_parsed_bytes(text, {}, 1_000_000) < 2_000_000  # An incomplete count is not cached.
+        sizes = [filters.estimate_parsed_bytes(text, {"q": query}, 1 << 40) for query in ("", "", "word")]
+    assert tokenize.call_count == 2
+    assert 2_000_000 < sizes[0] == sizes[1] == sizes[2] - 1000 * 4 * filters._ANALYZED_CHARACTER_BYTES

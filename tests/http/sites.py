@@ -44,7 +44,13 @@ class Served:
             TALK.encode(): Method(handle_each=lambda message: bytes(int(message))),
         }
         self.is_backlogged = False
-        site = Site(methods, self._respond, is_backlogged=lambda _: self.is_backlogged)
+        self.may_receive: Callable[[int], bool] = lambda _: True
+        site = Site(
+            methods,
+            self._respond,
+            is_backlogged=lambda _: self.is_backlogged,
+            may_receive=lambda size: self.may_receive(size),
+        )
         self.server = Server(site, report=self.reports.append, limits=limits)
         self.port = 0
 

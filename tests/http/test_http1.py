@@ -5,11 +5,12 @@ from __future__ import annotations
 import http.client
 import random
 import socket
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from elanus.http import http1
-from elanus.http.limits import HttpLimits
+from elanus.http.limits import MIB, HttpLimits
 from tests.http.sites import serving
 from tests.support.waiting import WAIT_S_MAX
 
@@ -38,6 +39,28 @@ def test_one_connection_many_requests() -> None:
         assert client.getresponse().read().endswith(b" 5")
         assert served.usage.buffered_bytes == 0
         client.close()
+    assert served.reports == []
+
+
+def test_a_large_body_waits_for_earlier_ones_and_a_small_one_does_not() -> None:
+    size_bytes, pauses = 8 * MIB, []
+    head = b"POST /x HTTP/1.1\r\nhost: h\r\nconnection: close\r\ncontent-length: %d\r\n\r\n"
+
+    def may_receive(earlier_bytes: int) -> bool:
+        pauses.extend([earlier_bytes] * bool(earlier_bytes))
+        return not earlier_bytes
+
+    with serving() as served, ThreadPoolExecutor() as pool:
+        served.may_receive = may_receive
+        with socket.create_connection(("127.0.0.1", served.port), WAIT_S_MAX) as first:
+            first.sendall(head % size_bytes + bytes(MIB))
+            served.until(lambda: served.holds(MIB))
+            second = pool.submit(talk, served.port, head % size_bytes, bytes(size_bytes))
+            served.until(lambda: len(pauses) > 2)
+            assert not served.holds(3 * MIB)
+            assert talk(served.port, head % 1000, bytes(1000)).endswith(b" 1000")
+        assert second.result().endswith(b" %d" % size_bytes)
+        assert served.usage.buffered_bytes == 0
     assert served.reports == []
 
 

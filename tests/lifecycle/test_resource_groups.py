@@ -52,6 +52,7 @@ def test_single_query_node_moves_to_requesting_group(client: MilvusClient, loade
     client.transfer_replica(DEFAULT, "mine", loaded, 1)
     assert described(client, "mine").num_loaded_replica == {loaded: 1}
     client.release_collection(loaded)
+    assert client.describe_replica(loaded) == []
     client.load_collection(loaded, replica_number=1, resource_groups=["mine"])
     (replica,) = client.describe_replica(loaded)
     assert replica.resource_group == "mine"

@@ -154,7 +154,9 @@ class _Handler(BaseHTTPRequestHandler):
             content = self.server.objects[source]
         if "uploadId" not in request:
             return self._take(key, content)
-        self.server.uploads[request["uploadId"]][int(request["partNumber"])] = content
+        if (parts := self.server.uploads.get(request["uploadId"])) is None:
+            return self._answer(404, b"<Error><Code>NoSuchUpload</Code></Error>")
+        parts[int(request["partNumber"])] = content
         return self._answer(200, b"<CopyPartResult><ETag>1</ETag></CopyPartResult>")
 
     def do_POST(self) -> None:

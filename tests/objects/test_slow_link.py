@@ -7,6 +7,7 @@ import random
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import pytest
@@ -23,6 +24,7 @@ from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.objects import CASES, Case
 from elanus.wal.object_store.log import ObjectLog
 from tests.objects.slow_s3 import Cut, SlowS3, slow_s3
+from tests.support.waiting import WAIT_S_MAX
 
 pytest.importorskip("obstore", reason="needs obstore: pip install 'elanus[cluster]'")
 pytestmark = pytest.mark.slow
@@ -205,6 +207,59 @@ def test_wal_slots_never_use_multipart(server: SlowS3) -> None:
         assert not any("uploads" in request for request in server.requests)
 
     play(server, scenario)
+
+
+@pytest.mark.usefixtures("small_parts")
+@pytest.mark.parametrize("step", ["uploads", "partNumber=2", "complete"])
+def test_a_stream_is_retried(server: SlowS3, step: str) -> None:
+    data, refused = content(MIB), []
+
+    def refuse_once(request: Any) -> tuple[int, str] | None:
+        is_completion = request.command == "POST" and "uploadId" in request.path
+        if refused or not (step in request.path or (is_completion and step == "complete")):
+            return None
+        refused.append(request.path)
+        if not is_completion:
+            return 400, "RequestTimeout"
+        server.objects["p/a"] = data  # As after a lost reply, when obstore repeats the request.
+        return 404, "NoSuchUpload"
+
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
+        server.refusal = refuse_once
+        await store.put_stream("a", len(data), partial(multipart.slice_into_parts, data))
+        assert refused and server.objects == {"p/a": data}
+
+    play(server, scenario)
+
+
+@pytest.mark.usefixtures("small_parts")
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_a_cancelled_upload_is_aborted(server: SlowS3, is_streamed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(remote, "CONCURRENT_PARTS_FROM_BYTES", MIB)
+    key, data, has_begun, is_cancelled = "collection/1/v/a", content(16 * MIB), threading.Event(), threading.Event()
+    monkeypatch.setattr(paths, "is_collection_file", lambda _: True)
+
+    def hold_parts(request: Any) -> None:
+        if "partNumber" in request.path:
+            has_begun.set()
+            is_cancelled.wait(WAIT_S_MAX)
+
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
+        server.refusal = hold_parts
+        read_chunks = partial(multipart.slice_into_parts, data)
+        upload = asyncio.create_task(
+            store.put_stream(key, len(data), read_chunks) if is_streamed else store.put(key, data)
+        )
+        assert await asyncio.to_thread(has_begun.wait, WAIT_S_MAX)
+        upload.cancel()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        is_cancelled.set()
+        with pytest.raises(asyncio.CancelledError):
+            await upload
+        assert not server.uploads and not server.objects
+
+    play(server, scenario, StoreTimeouts())
 
 
 def test_a_log_opens_over_a_slow_link(server: SlowS3) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import msgspec
@@ -347,3 +347,18 @@ def test_recall_holds_on_the_corpus_with_remote_vectors(distribution: Distributi
             assert (await node.measure(20, "tenant < 30", KEYS % 100 < 30))[1] >= 0.95
 
         node.play(scenario)
+
+
+def test_segments_that_are_read_in_turn_lose_no_group_member() -> None:
+    grouping, found = Grouping(field_id=GROUP, data_type=DataType.INT64, size=3), {}
+
+    async def scenario(share: float) -> None:
+        await node.settle()
+        found[share] = await node.search(np.arange(6), grouping=grouping, params={"exact": True})
+
+    for share in (0.2, 2.0):
+        node = Node(share)
+        node.play(partial(scenario, share))
+    small, large = found.values()
+    assert (small.counts >= large.counts).all() and large.counts.min() > K
+    assert set(small.groups.values) == set(large.groups.values)

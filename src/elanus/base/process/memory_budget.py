@@ -328,15 +328,16 @@ class MemoryBudget:
         """Like `prepare`, for a write that has waited for `waited_s` already.
 
         Beside other large writes it must fit below `BACKGROUND_SHARE`, so that their claims throttle no write. Alone,
-        it waits only if it is sure to exceed `write_share`.
+        or at the end of its wait, it is held back only if it is sure to exceed `write_share`.
         """
+        deadline_s = self.clock.monotonic_s() + QUEUE_TIMEOUT_S - waited_s
 
         def has_room(behind_bytes: int) -> bool:
             if any(map(call, self._write_stalls)):
                 return False
             if self._write_share >= 1:
                 return True
-            if self._written_bytes > self.step_bytes_max:
+            if self._written_bytes > self.step_bytes_max and self.clock.monotonic_s() < deadline_s:
                 return self.free_space(size_bytes, min(BACKGROUND_SHARE, self._write_share))
             share = self._widen(self._write_share, behind_bytes + self._reads.held_bytes)
             return self.free_space(size_bytes // OVERESTIMATE_MAX, share)

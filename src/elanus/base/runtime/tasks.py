@@ -40,7 +40,7 @@ class LoopJob:
         self._task.add_done_callback(lambda _: callback())
 
     async def wait(self) -> None:
-        await asyncio.wait((self._task,))
+        await wait_until_done(self._task)
         if not self._task.cancelled():
             self._task.result()
 

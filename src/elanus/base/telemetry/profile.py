@@ -89,6 +89,7 @@ class Span:
             self.details["error"] = kind.__name__
         if kind is not GeneratorExit:  # The garbage collector closes an abandoned coroutine in another context.
             _OPEN.reset(self._token)
+        del self._token  # Its context refers to this stage, or to its parent.
 
     @property
     def has_children(self) -> bool:

@@ -70,10 +70,10 @@ def test_a_write_is_not_decoded_while_memory_is_full(on_decode: list[Callable[[]
         client = Client(world)
         await client.create()
         on_decode.append(pytest.fail)
-        began_s = world.clock.monotonic_s()
+        began_s = find_runtime(world).clock.monotonic_s()
         with find_runtime(world).memory.charge(Consumer.BUILDS, LIMIT_BYTES):
             assert (await insert(world, client, make_rows()))["code"] == MemoryFullError.code
-        assert world.clock.monotonic_s() - began_s == pytest.approx(QUEUE_TIMEOUT_S, abs=0.5)
+        assert find_runtime(world).clock.monotonic_s() - began_s == pytest.approx(QUEUE_TIMEOUT_S, abs=0.5)
         refusal = await insert(world, client, [{}] * 1_000_000)
         assert refusal["code"] == RequestError.code and "write fewer rows" in refusal["message"]
         assert await client.count() == 0

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
+import msgspec
 import numpy as np
 from google.protobuf.descriptor import FieldDescriptor
 
@@ -32,10 +33,11 @@ ITEM_BYTES: Final = 128
 """What a string takes, or any other single field: in protobuf's array, as a Python object, and in later copies."""
 _MESSAGE_BYTES: Final = 512
 _NUMBER_BYTES: Final = 80
-_JSON_BYTES: Final = {b"[": 80, b"{": 200, b'"': 32}
+_JSON_BYTES: Final = {b",": 64, b"[": 80, b"{": 200, b'"': 32}
 """What a JSON value takes, by the marks that show it. Those in strings count too, since many strings hold JSON."""
-_JSON_ITEM_BYTES: Final = 40
-"""What a comma stands for: a number as a Python object, and its place in a list and in a column."""
+_COLUMN_ITEM_BYTES: Final = 40
+"""What a comma stands for in rows and queries. Unlike a filter's values, they are copied only once, into a column."""
+_CONTAINER_BYTES: Final = {mark: size_bytes for mark, size_bytes in _JSON_BYTES.items() if mark != b","}
 _SHORT_ITEM_EXPANSION: Final = 9
 """Items of fewer than five bytes take about this multiple of their size, since small integers are shared."""
 _TEXT_COPIES: Final = 3
@@ -93,20 +95,32 @@ def estimate_written_bytes(data: bytes) -> int:
         pieces = chunk.split(b'"')
         outside = b"".join(pieces[is_in_string::2])
         quote_count = len(pieces) - 1
-        size_bytes += _weigh_json(outside) + _JSON_BYTES[b'"'] * quote_count
+        size_bytes += _weigh_columns(outside) + _JSON_BYTES[b'"'] * quote_count
         size_bytes += _TEXT_COPIES * (len(chunk) - len(outside) - quote_count)
         is_in_string ^= quote_count % 2 == 1
     return size_bytes
 
 
+class _Queries(msgspec.Struct):
+    """The text of a search's queries, without the rest of its body."""
+
+    data: msgspec.Raw = msgspec.Raw()
+
+
 def estimate_json_bytes(data: bytes, bytes_max: int) -> int:
-    """Estimate the memory of a JSON text as Python objects. Counting is so fast that it never stops early."""
-    return _weigh_json(data)
+    """Estimate the memory of a JSON body as Python objects, and of their later copies."""
+    if (least_bytes := _weigh_columns(data)) > bytes_max:
+        return least_bytes
+    queries = b""
+    with suppress(msgspec.DecodeError, ValueError, RecursionError):  # Decoding reports that, or repairs it.
+        queries = bytes(msgspec.json.decode(data, type=_Queries).data)
+    return weigh_marks(data, _JSON_BYTES) - weigh_marks(queries, _JSON_BYTES) + _weigh_columns(queries)
 
 
-def _weigh_json(text: bytes) -> int:
-    item_bytes = min(weigh_marks(text, {b",": _JSON_ITEM_BYTES}), _SHORT_ITEM_EXPANSION * len(text))
-    return item_bytes + weigh_marks(text, _JSON_BYTES)
+def _weigh_columns(text: bytes) -> int:
+    """Estimate the memory of rows or queries in JSON, which become columns."""
+    item_bytes = min(weigh_marks(text, {b",": _COLUMN_ITEM_BYTES}), _SHORT_ITEM_EXPANSION * len(text))
+    return item_bytes + weigh_marks(text, _CONTAINER_BYTES)
 
 
 def message_estimator(method: str) -> Estimate:
@@ -135,7 +149,7 @@ def _estimate_message_bytes(descriptor: Any, data: bytes, bytes_max: int) -> int
                     if field is None:
                         continue
                     if field.is_json:
-                        size_bytes += _weigh_json(data[start:position])
+                        size_bytes += weigh_marks(data[start:position], _JSON_BYTES)
                     elif field.message is None:
                         size_bytes += _NUMBER_BYTES * _count_packed(data, start, position, field.width)
                     else:

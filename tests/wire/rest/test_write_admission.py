@@ -125,7 +125,9 @@ VALUES: dict[str, Callable[[], Any]] = {
 
 
 @pytest.mark.parametrize("kind", VALUES)
-@pytest.mark.parametrize("estimate", [estimate_written_bytes, lambda data: estimate_json_bytes(data, 0)])
+@pytest.mark.parametrize(
+    "estimate", [estimate_written_bytes, lambda data: estimate_json_bytes(b'{"data":%s}' % data, 1 << 40)]
+)
 def test_a_body_takes_about_its_estimate(kind: str, estimate: Callable[[bytes], int]) -> None:
     data = msgspec.json.encode([{"value": VALUES[kind]()} for _ in range(20)])
     tracemalloc.start()
@@ -137,6 +139,12 @@ def test_a_body_takes_about_its_estimate(kind: str, estimate: Callable[[bytes], 
         tracemalloc.stop()
     assert len(columns) == len(rows)
     assert 0.7 <= estimate(data) / peak_bytes <= (2 if kind != "floats" else 1.25)
+
+
+def test_the_values_of_a_filter_weigh_more_than_queries() -> None:
+    queries, templates = (json.dumps({name: [[0.25] * 1000]}).encode() for name in ("data", "exprParams"))
+    assert estimate_json_bytes(queries, MIB) < 45_000 and estimate_json_bytes(templates, MIB) > 64_000
+    assert estimate_json_bytes(queries + b"\xff", MIB) > 64_000
 
 
 @pytest.mark.parametrize("chunk_bytes", [16, 17, 18, 19, 1 << 20])

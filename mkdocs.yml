@@ -65,6 +65,7 @@ nav:
           - guides/vector-search.md
           - guides/full-text-search.md
           - guides/hybrid-search.md
+          - guides/ranking.md
           - guides/models.md
           - guides/rag.md
           - guides/indexes.md

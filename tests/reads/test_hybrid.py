@@ -206,7 +206,7 @@ def decayed(row: Row, shape: str) -> float:
 @pytest.mark.parametrize("shape", ["gauss", "exp", "linear"])
 @pytest.mark.parametrize("field", ["cosine", "l2"])
 def test_decay(client: MilvusClient, rows: Rows, shape: str, field: str) -> None:
-    ranker = reranker("decay", ["number"], function=shape, origin=10, scale=8, offset=2, decay=0.3)
+    ranker = reranker("decay", ["number"], function=shape, origin=10, scale=8, offset=2, decay=0.3, candidates=30)
     for found in (
         client.search("c", QUERIES, anns_field=field, limit=30, ranker=ranker, output_fields=["name"]),
         client.hybrid_search("c", [AnnSearchRequest(QUERIES, field, {}, 30)], ranker, limit=30, output_fields=["name"]),
@@ -233,7 +233,6 @@ def test_decay_refusals(client: MilvusClient, rows: Rows) -> None:
 
     refused("unsupported rerank function: \\[nothing\\] , list of supported", reranker("nothing"))
     refused("function input field not found: x y", decay(["x y"]))
-    refused("function input field cannot be nullable: field group", decay(["group"]))
     refused(r"decay function only supports single input, but gets \[\[number id\]\] input", decay(["number", "id"]))
     refused("decay rerank: unsupported input field type:VarChar, only support numeric field", decay(["name"]))
     refused(r"invalid decay function: decay, only support \[gauss,linear,exp\]", decay(function="cubic"))

@@ -112,12 +112,18 @@ def test_debian_packages_have_fewer_near_duplicates(client: MilvusClient) -> Non
     assert plain >= 10 and diverse < plain / 2
 
 
+def test_a_null_vector_resembles_nothing(client: MilvusClient, rows: Rows) -> None:
+    options = {"anns_field": "cosine", "limit": 50, "output_fields": ["ip"]}
+    for hits in client.search("c", QUERIES, ranker=reranker("mmr", ["ip"], **{"lambda": 0}), **options):
+        scores = [hit["distance"] for hit in hits if hit["ip"] is None]
+        assert scores and not any(scores)
+
+
 @pytest.mark.parametrize(
     ("inputs", "params", "options", "message"),
     [
         ([], {}, {}, "takes one dense vector field"),
         (["number"], {}, {}, "takes one dense vector field"),
-        (["ip"], {}, {}, "cannot be nullable"),
         (["l2"], {"lambda": 1.5}, {}, r"lambda should be in range \[0, 1\]"),
         (["l2"], {"lambda": "nan"}, {}, r"lambda should be in range \[0, 1\]"),
         (["l2"], {"candidates": 2049}, {}, "candidates should be an integer in"),

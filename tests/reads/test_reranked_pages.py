@@ -87,7 +87,7 @@ def ranker_of(field: str, **params: Any) -> dict[str, Any]:
 def options_of(kind: str, models: ModelServer) -> dict[str, Any]:
     match kind:
         case "decay":
-            return ranker_of("age", **DECAY)
+            return ranker_of("age", candidates=LIMIT, **DECAY)
         case "chain":
             return {"function_chains": [chain_of(function="exp", scale=180)]}
         case "model":

@@ -22,10 +22,10 @@ RERANKED_CANDIDATES: Final = 20
 
 
 def list_text_sources(schema: CollectionSchema) -> dict[str, str]:
-    """Return the text field behind each vector field that can be searched for words."""
+    """Return the text field behind each vector field that a search for words reads by default."""
     return {
         function.output_field_names[0]: function.input_field_names[0]
-        for function in schema.functions
+        for function in schema.oldest_functions
         if function.function_type in (FunctionType.TEXT_EMBEDDING, FunctionType.BM25)
     }
 
@@ -41,17 +41,17 @@ def plan_search(body: Body, schema: CollectionSchema, reranker: str | None = Non
 
     Raises ElanusError if no field takes text.
     """
-    sources = list_text_sources(schema)
-    fields = [body["annsField"]] if body.get("annsField") else list(sources)
-    if not fields or (reranker and fields[0] not in sources):
+    fields = [body["annsField"]] if body.get("annsField") else list(list_text_sources(schema))
+    source = schema.function_of(fields[0]) if fields else None
+    if not fields or (reranker and source is None):
         raise ElanusError(
             f"{schema.name} has no embedding or BM25 function for this search, so it cannot search for words: pass "
             "--vector or --like, or import it with --embed or --words"
         )
     body = dict(body)
-    if reranker:
+    if reranker and source:
         model = {"reranker": "model", "provider": "local", "model_name": reranker}
-        function = {"name": "rerank", "type": "Rerank", "inputFieldNames": [sources[fields[0]]]}
+        function = {"name": "rerank", "type": "Rerank", "inputFieldNames": [source.input_field_names[0]]}
         body["functionScore"] = {"functions": [function | {"params": model | {"queries": body["data"]}}]}
     elif len(fields) == 1:
         return body | {"annsField": fields[0]}

@@ -1,7 +1,7 @@
 """Rerankers, which compute the final scores of the hits of one or several searches.
 
-A ranker defines each search's contribution for each of its hits, how a row's contributions are merged, and optionally a
-factor computed from a field. Scores are float32 throughout and contributions are added in search order, as in Milvus,
+A ranker defines each search's contribution for each of its hits, and how a row's contributions are merged. A decay
+then scales them by a field. Scores are float32 throughout and contributions are added in search order, as in Milvus,
 so that equal inputs give bit-identical results.
 
 RRF is reciprocal rank fusion (Cormack, Clarke, Buettcher 2009).
@@ -22,6 +22,7 @@ from elanus.model.reads import JsonPath
 from elanus.model.types import Metric
 
 RRF_K_DEFAULT: Final = 60.0
+SCORE_MIN: Final = np.finfo(np.float32).min
 SUM: Final = "sum"
 MAX: Final = "max"
 AVERAGE: Final = "avg"
@@ -37,11 +38,6 @@ class Ranker(Protocol):
         """How the contributions of several searches for one row are merged: sum, max or avg."""
         ...
 
-    @property
-    def input_field_id(self) -> int:
-        """The field whose values `factors` takes; 0 for none."""
-        ...
-
     def descends(self, metrics: Sequence[Metric]) -> bool:
         """Return whether a larger fused score is better, given the metrics of the searches."""
         ...
@@ -50,10 +46,6 @@ class Ranker(Protocol):
         self, search: int, ranks: npt.NDArray[np.int64], scores: Scores, metrics: Sequence[Metric]
     ) -> Scores:
         """Return the contributions of search number `search`, whose hits have these 1-based `ranks` and `scores`."""
-        ...
-
-    def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
-        """Return the multipliers of the merged scores for these values of the input field."""
         ...
 
 
@@ -74,9 +66,6 @@ class ReciprocalRank(msgspec.Struct, frozen=True):
         weight = np.float32(self.weights[search] if self.weights else 1)
         fused: Scores = weight / (np.float32(self.k) + ranks.astype(np.float32))
         return fused
-
-    def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
-        return np.ones(len(values), np.float32)
 
 
 class WeightedRanker(msgspec.Struct, frozen=True):
@@ -101,9 +90,6 @@ class WeightedRanker(msgspec.Struct, frozen=True):
         weighted: Scores = np.float32(self.weights[search]) * scores
         return weighted
 
-    def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
-        return np.ones(len(values), np.float32)
-
 
 class MinMaxRanker(msgspec.Struct, frozen=True):
     """Applies `fusion` to the scores as `search.ranking.min_max` scales them.
@@ -121,7 +107,7 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
     """A ranker whose scores decay with the distance of a field's value from `origin`.
 
     The factor is 1 within `offset`, and `decay` at `scale` beyond it. `shape` is gauss, exp or linear; linear never
-    falls below `decay`. A row without a number at `input_path` is infinitely distant.
+    falls below `decay`. A row without a number at `input_path` is infinitely distant. `candidates` is 0 by default.
     """
 
     shape: str
@@ -133,6 +119,7 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
     merge: str = MAX
     input_field_id: int
     input_path: JsonPath = ()
+    candidates: int = 0
 
     def descends(self, metrics: Sequence[Metric]) -> bool:
         return True
@@ -143,6 +130,7 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
         return (normalised if self.normalises else as_similarity)(scores, metrics[search])
 
     def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
+        """Return the factor for each value of the input field, from 0 to 1."""
         factors: npt.NDArray[np.float64]
         distances = np.maximum(0.0, np.abs(values - self.origin) - self.offset)
         match self.shape:
@@ -154,12 +142,17 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
                 factors = np.maximum(self.decay, 1 - distances * ((1 - self.decay) / self.scale))
         return factors.astype(np.float32)
 
+    def scale_scores(self, scores: Scores, values: npt.NDArray[np.float64]) -> Scores:
+        """Multiply the scores by their factors. A negative one is divided, so that it falls too, but stays finite."""
+        factors = self.factors(values)
+        with np.errstate(divide="ignore", over="ignore", invalid="ignore"):
+            return np.where(scores < 0, np.maximum(scores / factors, SCORE_MIN), scores * factors)
+
 
 class BestScoreRanker(msgspec.Struct, frozen=True):
     """The best of a row's scores, after converting distances so that larger is better."""
 
     merge: str = MAX
-    input_field_id: int = 0
 
     def descends(self, metrics: Sequence[Metric]) -> bool:
         return True
@@ -169,20 +162,18 @@ class BestScoreRanker(msgspec.Struct, frozen=True):
     ) -> Scores:
         return as_similarity(scores, metrics[search])
 
-    def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
-        return np.ones(len(values), np.float32)
-
 
 class ModelRanker(msgspec.Struct, frozen=True, kw_only=True):
     """Reranking by a model that scores a text field against the query.
 
     This is not a `Ranker`, because the model call is slow and needs the rows first. `queries` has the text of each
-    query of the search, and `params` selects the model.
+    query of the search, and `params` selects the model. `candidates` is 0 by default.
     """
 
     queries: tuple[str, ...]
     params: dict[str, str]
     input_field_id: int
+    candidates: int = 0
 
 
 class MmrRanker(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,7 +1,7 @@
 """Parses a request's scoring functions into rankers and boosts, with Milvus's error messages.
 
-These functions have the type `Rerank` and a parameter `reranker` that selects the kind. `boost` functions apply to each
-segment's hits, and at most one other function to the merged hits. The legacy form of a hybrid search, a strategy with
+These functions have the type `Rerank` and a parameter `reranker` that selects the kind. `boost` functions apply first,
+and then at most one other function. The legacy form of a hybrid search, a strategy with
 JSON parameters, maps to the same rankers.
 """
 
@@ -14,7 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
+from elanus.base.limits import TOP_K_MAX
 from elanus.expr.field_paths import FieldPath, check_path_count, resolve_name
+from elanus.functions.decay_times import convert_times
 from elanus.functions.parameters import BOOLEANS, Parameters, lowercase_keys
 from elanus.functions.providers.models import ranking_provider
 from elanus.functions.rankers import (
@@ -41,7 +43,7 @@ from elanus.model.types import DataType
 RERANK_FUNCTION_TYPE: Final = 3
 _TYPE_NAMES: Final = {0: "Unknown", 1: "BM25", 2: "TextEmbedding", 3: "Rerank"}
 RRF_K_MAX: Final = 16384
-MMR_CANDIDATES_DEFAULT: Final = 100
+CANDIDATES_DEFAULT: Final = 100
 MMR_CANDIDATES_MAX: Final = 2048
 """Each pick is compared with every candidate."""
 _MMR_KEYS: Final = frozenset(("reranker", "lambda", "candidates", "k", "weights"))
@@ -49,11 +51,11 @@ _MMR_TYPES: Final = (DataType.FLOAT_VECTOR, DataType.FLOAT16_VECTOR, DataType.BF
 SHAPES: Final = ("gauss", "linear", "exp")
 
 
-def ranker_of(score: FunctionScore, schema: CollectionSchema, query_count: int) -> AnyRanker | None:
-    """Return the ranker for the merged hits, or None if there are only boosts."""
+def ranker_of(score: FunctionScore, schema: CollectionSchema, query_count: int, zone: str) -> AnyRanker | None:
+    """Return the ranker for the merged hits, or None if there are only boosts. `zone` is that of local times."""
     found: AnyRanker | None = None
     for function in score.functions:
-        ranker = _ranker(function, schema, query_count)
+        ranker = _ranker(function, schema, query_count, zone)
         if ranker is not None:
             check_ignored_parameters(function.params, "a ranker's parameters", SEARCH_ADVICE)
         if ranker is not None and found is not None:
@@ -67,7 +69,7 @@ def kind_of(function: FunctionSchema) -> str:
     return lowercase_keys(function.params).get("reranker", "").lower()
 
 
-def _ranker(function: FunctionSchema, schema: CollectionSchema, query_count: int) -> AnyRanker | None:
+def _ranker(function: FunctionSchema, schema: CollectionSchema, query_count: int, zone: str) -> AnyRanker | None:
     if function.function_type != RERANK_FUNCTION_TYPE:
         label = _TYPE_NAMES.get(function.function_type, str(function.function_type))
         raise RequestError(f"{label} is not rerank function")
@@ -81,7 +83,7 @@ def _ranker(function: FunctionSchema, schema: CollectionSchema, query_count: int
         case "weighted":
             return _weighted(function, _inputs(function, schema), params)
         case "decay":
-            return _decay(function, _inputs(function, schema, takes_paths=True), params)
+            return _decay(function, _inputs(function, schema, takes_paths=True), params, zone)
         case "model":
             return _by_model(function, _inputs(function, schema), query_count)
         case "mmr":
@@ -106,8 +108,6 @@ def _inputs(function: FunctionSchema, schema: CollectionSchema, *, takes_paths: 
         target = resolve_name(schema, name)
         if target is None or (target.path and not takes_paths):
             raise RequestError(f"function input field not found: {name}")
-        if target.field.nullable and not target.path:
-            raise RequestError(f"function input field cannot be nullable: field {name}")
         targets.append(target)
     return targets
 
@@ -125,6 +125,17 @@ def _number(params: Mapping[str, str], key: str, default: float | None = None) -
         return float(text)
     except ValueError:
         raise RequestError(f"param {key}:{text} is not a number") from None
+
+
+def _parse_candidates(params: Mapping[str, str], count_max: int = TOP_K_MAX) -> int:
+    """Return the parameter `candidates`, or 0 if it is missing."""
+    count = _number(params, "candidates")
+    if count is not None and not (1 <= count <= count_max and count.is_integer()):
+        raise RequestError(
+            f"{params['reranker']} param candidates should be an integer in [1, {count_max}], "
+            f"but got {params['candidates']}"
+        )
+    return int(count or 0)
 
 
 def _truth(params: Mapping[str, str], key: str) -> bool:
@@ -232,13 +243,15 @@ def check_search_count(ranker: AnyRanker | None, count: int) -> None:
 
 
 # --- decay and model rerankers --------------------------------------------------------------------------------------
-def _decay(function: FunctionSchema, inputs: Sequence[FieldPath], params: Mapping[str, str]) -> Decay:
+def _decay(function: FunctionSchema, inputs: Sequence[FieldPath], params: Mapping[str, str], zone: str) -> Decay:
     if len(inputs) != 1:
         raise RequestError(f"decay function only supports single input, but gets [{_listed(function)}] input")
     field, path = inputs[0]
     kind = field.data_type
     if not (path or kind.is_number or kind is DataType.TIMESTAMPTZ):
         raise RequestError(f"decay rerank: unsupported input field type:{kind.label}, only support numeric field")
+    if kind is DataType.TIMESTAMPTZ:
+        params = convert_times(params, zone)
     origin, scale = _number(params, "origin"), _number(params, "scale")
     offset, decay = _number(params, "offset", 0.0), _number(params, "decay", 0.5)
     normalises = _truth(params, "norm_score")
@@ -268,6 +281,7 @@ def _decay(function: FunctionSchema, inputs: Sequence[FieldPath], params: Mappin
         merge=mode,
         input_field_id=field.field_id,
         input_path=path,
+        candidates=_parse_candidates(params),
     )
 
 
@@ -291,7 +305,11 @@ def _by_model(function: FunctionSchema, inputs: Sequence[FieldPath], query_count
             f"nq must equal to queries size, but got nq [{query_count}], queries size [{len(queries)}], "
             f"queries: [{queries}]"
         )
-    return ModelRanker(queries=tuple(queries), params=function.params, input_field_id=inputs[0].field.field_id)
+    params = {key: value for key, value in function.params.items() if key.lower() != "candidates"}
+    candidates = _parse_candidates(lowercase_keys(function.params))
+    return ModelRanker(
+        queries=tuple(queries), params=params, input_field_id=inputs[0].field.field_id, candidates=candidates
+    )
 
 
 # --- maximal marginal relevance -------------------------------------------------------------------------------------
@@ -302,18 +320,13 @@ def _mmr(inputs: Sequence[FieldPath], params: Mapping[str, str]) -> MmrRanker:
         raise RequestError(
             f"the mmr reranker has no parameter {unknown[0]}; it takes lambda, candidates, k and weights"
         )
-    weight, candidates = _number(params, "lambda", 0.5), _number(params, "candidates")
+    weight = _number(params, "lambda", 0.5)
     if weight is None or not 0 <= weight <= 1:
         raise RequestError(f"mmr param lambda should be in range [0, 1], but got {params['lambda']}")
-    if candidates is not None and not (1 <= candidates <= MMR_CANDIDATES_MAX and candidates.is_integer()):
-        raise RequestError(
-            f"mmr param candidates should be an integer in [1, {MMR_CANDIDATES_MAX}], but got {params['candidates']}"
-        )
+    candidates = _parse_candidates(params, MMR_CANDIDATES_MAX)
     text = params.get("weights", "")
     fusion = _reciprocal(_number(params, "k", RRF_K_DEFAULT), _listed_weights(text) if text else [], text)
-    return MmrRanker(
-        weight=weight, candidates=int(candidates or 0), fusion=fusion, input_field_id=inputs[0].field.field_id
-    )
+    return MmrRanker(weight=weight, candidates=candidates, fusion=fusion, input_field_id=inputs[0].field.field_id)
 
 
 def fit_to_window(ranker: MmrRanker, count: int, *, is_grouped: bool, offset: int) -> MmrRanker:
@@ -321,8 +334,9 @@ def fit_to_window(ranker: MmrRanker, count: int, *, is_grouped: bool, offset: in
     if is_grouped:
         raise RequestError("the mmr reranker cannot be combined with grouping")
     # The pool must not depend on the offset, or pages would be cut from different rankings.
-    pool_size = ranker.candidates or max(MMR_CANDIDATES_DEFAULT, 2 * (count - offset))
-    candidates = ranker.candidates or min(pool_size * math.ceil(count / pool_size), MMR_CANDIDATES_MAX)
+    pool_size = ranker.candidates or max(CANDIDATES_DEFAULT, 2 * (count - offset))
+    is_too_small = count - offset > pool_size
+    candidates = pool_size if is_too_small else min(pool_size * math.ceil(count / pool_size), MMR_CANDIDATES_MAX)
     if count > candidates:
         raise RequestError(f"offset + limit is {count}, but the mmr reranker has only {candidates} candidates")
     return msgspec.structs.replace(ranker, count=count, candidates=candidates, pool_size=pool_size)
@@ -331,11 +345,12 @@ def fit_to_window(ranker: MmrRanker, count: int, *, is_grouped: bool, offset: in
 # --- boosts ---------------------------------------------------------------------------------------------------------
 def boosting_of(score: FunctionScore, schema: CollectionSchema, seed: int) -> BoostSet | None:
     """Return the boosts among the functions, if any. `seed` is the default seed of random scores."""
-    boosts = tuple(_boost(function, schema, seed) for function in score.functions if kind_of(function) == "boost")
-    if not boosts:
+    functions = [function for function in score.functions if kind_of(function) == "boost"]
+    if not functions:
         return None
     return BoostSet(
-        boosts=boosts,
+        boosts=tuple(_boost(function, schema, seed) for function in functions),
+        candidates=max(_parse_candidates(lowercase_keys(function.params)) for function in functions),
         adds_boosts=_adds(score.params, "function_mode", "function mode"),
         adds_to_score=_adds(score.params, "boost_mode", "boost mode"),
     )

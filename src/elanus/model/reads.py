@@ -17,6 +17,7 @@ from elanus.model.types import ConsistencyLevel, DataType, Metric
 
 ELEMENT_POSITIONS_ID: Final = -1
 PARTITION_IDS_ID: Final = -2
+BOOST_FACTORS_ID: Final = -3
 
 type JsonPath = tuple[str | int, ...]
 """The keys and indexes that lead to a value in a JSON field. Empty for a field's own value."""
@@ -61,7 +62,7 @@ class Boost(msgspec.Struct, frozen=True, kw_only=True):
     """Multiplies the scores of rows that match `filter` by `weight`.
 
     With `random_seed`, a pseudo-random fraction of the weight is used, derived from the seed and the value of
-    `random_field_id` (0: the row's offset).
+    `random_field_id` (0: the primary key).
     """
 
     weight: float
@@ -73,12 +74,14 @@ class Boost(msgspec.Struct, frozen=True, kw_only=True):
 class BoostSet(msgspec.Struct, frozen=True, kw_only=True):
     """A set of boosts.
 
-    They are multiplied (or added) together, and the result multiplies (or is added to) the score.
+    They are multiplied (or added) together, and the result multiplies (or is added to) the score. With
+    `candidates`, the proxy boosts each run of so many hits of the whole collection. Else each segment boosts its top k.
     """
 
     boosts: tuple[Boost, ...]
     adds_boosts: bool = False
     adds_to_score: bool = False
+    candidates: int = 0
 
 
 class VectorQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -106,6 +109,8 @@ class VectorQuery(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the queries come from several searches, so that each must be planned as if it were alone."""
     may_walk: bool = False
     """Whether the proxy allows rows without an index to be searched by an interim graph, which is approximate."""
+    reported_boosts: BoostSet | None = None
+    """Boosts that change no score. Each hit has their factor in `fields[BOOST_FACTORS_ID]`."""
 
     @property
     def is_plain(self) -> bool:
@@ -260,8 +265,7 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
             ids.add(self.expiry.field_id)
         if self.vector is not None:
             ids.add(self.vector.field_id)
-        if self.vector is not None and self.vector.boosting is not None:
-            ids |= {one.random_field_id for one in self._boosts}
+        ids.update(one.random_field_id for one in self.boosts)
         if self.vector is not None and self.vector.grouping is not None:
             ids |= {self.vector.grouping.field_id, *self.vector.grouping.further_field_ids}
         return ids
@@ -269,11 +273,13 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def filters(self) -> tuple[str, ...]:
         """All filter expressions, including those of boosts. These reference fields by name."""
-        return (self.filter, *(one.filter for one in self._boosts))
+        return (self.filter, *(one.filter for one in self.boosts))
 
     @property
-    def _boosts(self) -> tuple[Boost, ...]:
-        return () if self.vector is None or self.vector.boosting is None else self.vector.boosting.boosts
+    def boosts(self) -> tuple[Boost, ...]:
+        """The boosts whose filters the nodes evaluate."""
+        boosting = self.vector and (self.vector.boosting or self.vector.reported_boosts)
+        return boosting.boosts if boosting else ()
 
 
 class Hits(msgspec.Struct, frozen=True, kw_only=True):

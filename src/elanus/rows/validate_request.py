@@ -55,7 +55,7 @@ def _validate_fields(rules: RowRules, request: InsertRequest, is_upsert: bool) -
     _check_primary(rules, sent, is_upsert=is_upsert)
     accepted = len(rules.fields) - len(rules.computed_names)
     if len(sent) > accepted:
-        raise BadParameterError("more fieldData has pass in", expected=accepted, actual=len(sent))
+        raise _refuse_surplus(rules, sent, accepted)
     for name in sent:
         if name not in rules.fields:
             raise RequestError(f"fieldName {name} not exist in collection schema")
@@ -85,7 +85,13 @@ def _check_surplus(rules: RowRules, sent: Mapping[str, IncomingField]) -> None:
         field.name not in rules.computed_names and (allows_ids or not field.is_primary) for field in rules.schema.fields
     )
     if len(sent) > accepted:
-        raise BadParameterError("more fieldData has pass in", expected=accepted, actual=len(sent))
+        raise _refuse_surplus(rules, sent, accepted)
+
+
+def _refuse_surplus(rules: RowRules, sent: Mapping[str, IncomingField], accepted: int) -> BadParameterError:
+    computed = ", ".join(name for name in sent if name in rules.computed_names)
+    advice = computed and f"; a function fills {computed}, so leave that out, as with columns= in elanus.read"
+    return BadParameterError("more fieldData has pass in", expected=accepted, actual=len(sent), advice=advice)
 
 
 def _check_primary(rules: RowRules, sent: Mapping[str, IncomingField], *, is_upsert: bool) -> None:

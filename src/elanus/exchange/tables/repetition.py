@@ -22,8 +22,8 @@ _COMMIT: Final = re.compile(r"[0-9a-f]{40,}")
 
 
 def list_functions(schema: CollectionSchema, function_type: FunctionType) -> list[FunctionSchema]:
-    """Return the collection's functions of one type."""
-    return [function for function in schema.functions if function.function_type == function_type]
+    """Return the collection's functions of one type, without those of a model that is not in use yet."""
+    return [function for function in schema.oldest_functions if function.function_type == function_type]
 
 
 def find_missing_fields(schema: CollectionSchema, proposal: Proposal) -> list[str]:

@@ -42,6 +42,8 @@ REPLACES_KEYS: Final = 10
 """From this version, every node obeys `Collection.replaces_keys`, and reads its record in format version 11."""
 SCOPES_DELETES: Final = 10
 """From this version, every node obeys `ShardRead.with_repeated_keys` and `ShardWrite.delete_partition_ids`."""
+REPORTS_BOOSTS: Final = 10
+"""From this version, every node obeys `VectorQuery.reported_boosts`."""
 CHECKS_PRINCIPALS: Final = 10
 """From this version, naming another principal needs `ActAsPrincipal`, and a custom privilege group may contain it."""
 

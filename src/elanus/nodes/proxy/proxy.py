@@ -104,7 +104,7 @@ class Proxy(Frontend, ProxyCache):
             write_ids=WriteIdSource(runtime) if is_in_cluster else None,
             row_security=self.row_security,
         )
-        reader = Reader(runtime, routes, recall_sampling)
+        reader = Reader(runtime, routes, recall_sampling, protocol)
         self.recall = reader.recall
         self.file_resources = FileResources(runtime, services.events, objects)
         self.monitoring = MonitoringCalls(runtime, coordinator, cache, monitor)

@@ -201,8 +201,8 @@ def _find_needs(
     """Return what a bundle (a merged copy of small segments) must hold to serve the read; None if none can."""
     vector = read.vector
     schema = segments[0].schema
-    if vector is not None and (vector.boosting is not None or vector.segment_chain is not None):
-        return None  # These rescore the top k of each segment.
+    if vector is not None and (read.boosts or vector.segment_chain is not None):
+        return None  # These read further fields of each segment's hits.
     members = [
         segment
         for segment in segments

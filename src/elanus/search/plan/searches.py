@@ -5,7 +5,7 @@ a hit, and `held` keeps the candidates for `top_k` or `groups`.
 
 Candidates hold neither keys nor fields, and hits hold locations in place of fields until the last step. When each
 segment fetched the fields of its own top k, nearly all of that work was for rows that lost in the merge. A search that
-ranks within each segment (boosts and chains), or that has too many candidates, turns them into hits early.
+ranks within each segment (some boosts and chains), or that has too many candidates, turns them into hits early.
 """
 
 from __future__ import annotations
@@ -22,15 +22,17 @@ from elanus.base.runtime.offload import LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, parse_filter
 from elanus.expr.filters import parsing_us
+from elanus.functions.boosts import boost_scores
 from elanus.index.contract import RowMask
 from elanus.index.known_scores import KnownScores
 from elanus.index.planner import VectorSearch
 from elanus.index.plans import IndexPlanner
 from elanus.index.post_filter import as_planning
 from elanus.index.range_plans import SHALLOW_DEPTHS
+from elanus.model.chains import Chain
 from elanus.model.columns import Column
 from elanus.model.read_shape import check_plan
-from elanus.model.reads import Boost, Grouping, Hits, QueryResult, VectorQuery
+from elanus.model.reads import BOOST_FACTORS_ID, BoostSet, Grouping, Hits, QueryResult, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
 from elanus.search.candidates import Candidates, Source, locate_nearest
@@ -39,7 +41,7 @@ from elanus.search.fulltext.bm25_stats import apply_idf
 from elanus.search.grouping.keys import row_groups_us, rows_among
 from elanus.search.grouping.reduce import merge_searched
 from elanus.search.grouping.rounds import choose_first_k
-from elanus.search.locations import LOCATIONS_ID, ROW_MASK, LocatedRows
+from elanus.search.locations import LOCATIONS_ID, LocatedRows
 from elanus.search.masks import among_elements
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
 from elanus.search.plan.drivers import BARRIER, SEGMENT_US, Steps
@@ -48,7 +50,7 @@ from elanus.search.plan.groups import GroupedSources, must_take_turns
 from elanus.search.plan.held import HeldCandidates
 from elanus.search.plan.sources import SourceSearcher
 from elanus.search.plan.top_k import collect_top_k
-from elanus.search.ranking.boost import boost_scores
+from elanus.search.ranking.boost import compute_factors
 from elanus.search.ranking.function_chain import apply_chain
 from elanus.search.scoring import SegmentScorer, build_scorer, find_scorer
 from elanus.search.selection import Selection
@@ -278,35 +280,38 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         request = searcher.request.for_queries(queries, vector.k)
         candidates = yield from searcher.find_candidates(source, request)
         hits = yield from collect_top_k(searcher, [candidates], request)
+        larger_is_better = request.metric.larger_is_better
+        if vector.boosting is not None:
+            factors = yield from self._compute_factors(vector.boosting, hits)
+            boosted = replace(hits, scores=boost_scores(hits.scores, np.asarray(factors.values), vector.boosting))
+            hits = yield merging_us([hits]), partial(merge_hits, [boosted], len(queries), vector.k, larger_is_better)
         if vector.segment_chain is not None:
             hits = yield from self._fetch(hits)
-        if vector.boosting is not None or vector.segment_chain is not None:
-            reader = self.readers[source.position]
-            boosts = () if vector.boosting is None else vector.boosting.boosts
-            boosts_us = sum(SEGMENT_US + parsing_us(boost.filter, None) for boost in boosts)
-            if boosts and not self._boosts:
-                self._boosts = yield boosts_us, partial(self._bind_boosts, boosts)
-            field_ids = tuple({field_id for boost in self._boosts for field_id in boost.field_ids})
-            cost_us = boosts_us + (1 + len(boosts)) * merging_us([hits]) + reader.decode_us(field_ids, len(hits.scores))
-            hits = yield cost_us, partial(self._rank, reader, hits)
+            hits = yield merging_us([hits]), partial(self._apply_chain, vector.segment_chain, hits)
         return hits
 
-    def _bind_boosts(self, boosts: Sequence[Boost]) -> list[Filter]:
-        read = self.read
-        return [parse_filter(boost.filter, self.schema, None, read.timezone, read.casts) for boost in boosts]
+    def _compute_factors(self, boosting: BoostSet, hits: Hits) -> Steps[Column]:
+        """Return the combined weight of each hit's boosts."""
+        if not self._boosts:
+            cost_us = sum(SEGMENT_US + parsing_us(boost.filter, None) for boost in boosting.boosts)
+            self._boosts = yield cost_us, partial(self._bind_boosts, boosting)
+        located = LocatedRows(self.readers, hits.fields[LOCATIONS_ID].values)
+        field_ids = tuple({field_id for filter_ in self._boosts for field_id in filter_.field_ids})
+        cost_us = len(self._boosts) * (SEGMENT_US * len(located.groups) + merging_us([hits]))
+        cost_us += sum(reader.decode_us(field_ids, len(rows)) for reader, rows in located.groups)
+        compute = partial(compute_factors, boosting, self._boosts, self.masking.rng)
+        factors: Column = yield cost_us, partial(located.compute, compute)
+        return factors
 
-    def _rank(self, reader: SegmentReader, hits: Hits) -> Hits:
-        """Rerank one segment's hits by the search's score boosts and per-segment rerank steps. Runs on any thread."""
-        vector = self.vector
+    def _bind_boosts(self, boosting: BoostSet) -> list[Filter]:
+        read = self.read
+        return [parse_filter(boost.filter, self.schema, None, read.timezone, read.casts) for boost in boosting.boosts]
+
+    def _apply_chain(self, chain: Chain, hits: Hits) -> Hits:
+        """Rerank one segment's hits. Runs on any thread."""
         larger_is_better = self._searcher.request.metric.larger_is_better
-        if vector.boosting is not None:
-            rows = hits.fields[LOCATIONS_ID].values & ROW_MASK
-            scores = boost_scores(hits.scores, rows, reader, vector.boosting, self._boosts, self.masking.rng)
-            hits = merge_hits([replace(hits, scores=scores)], len(hits.counts), vector.k, larger_is_better)
-        if vector.segment_chain is None:
-            return hits
-        hits = apply_chain(hits, vector.segment_chain, turned=not larger_is_better)
-        return merge_hits([hits], len(hits.counts), vector.k, larger_is_better or vector.segment_chain.writes_score)
+        hits = apply_chain(hits, chain, turned=not larger_is_better)
+        return merge_hits([hits], len(hits.counts), self.vector.k, larger_is_better or chain.writes_score)
 
     # --- all segments -----------------------------------------------------------------------------------------------
     def combine(self, parts: Sequence[Hits]) -> Hits:
@@ -335,6 +340,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self.parts[0] = without_hits(self.readers, len(vector.queries), self.read.output_field_ids, timestamp)
             return
         hits = yield from self._fetch(hits)
+        if vector.reported_boosts is not None:
+            hits.fields[BOOST_FACTORS_ID] = yield from self._compute_factors(vector.reported_boosts, hits)
         del hits.fields[LOCATIONS_ID]
         if vector.node_chain is not None:
             hits = yield merging_us([hits]), partial(merged_on_node, [hits], vector)

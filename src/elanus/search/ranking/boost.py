@@ -1,59 +1,64 @@
-"""Boosts: rescore a segment's hits by filters, weights and random factors.
+"""Boosts a search's hits. Only a segment can evaluate the filters, so the nodes compute each hit's factor.
 
-A boost only reorders the candidates that the segment search found; it fetches no others. Rows that match no boost's
-filter keep their score. Random factors are a function of the seed and a field's value (or the row's offset in the
-segment), computed with the splitmix64 finalizer (Steele, Lea, Flood 2014).
+A single search sends the factors along with its unboosted candidates, and the proxy applies them. So its answer does
+not depend on segments or shards. A search of a hybrid search applies them to the top k of each segment.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 import numpy as np
-import numpy.typing as npt
+from msgspec.structs import replace
 
 from elanus.base.runtime.interfaces import Random
 from elanus.expr import Filter, evaluate
-from elanus.index.contract import Floats
-from elanus.model.columns import Rows
-from elanus.model.reads import Boost, BoostSet
+from elanus.functions.boosts import boost_scores, combine_boosts
+from elanus.model.columns import Column, Rows
+from elanus.model.reads import BOOST_FACTORS_ID, BoostSet, Hits, ShardRead
+from elanus.search.merging.reduce import position_in_run, queries_of, rank_keys, take_hits
+from elanus.search.ranking.runs import count_candidates
 from elanus.segment.reader import SegmentReader
 
-_GOLDEN: Final = np.uint64(0x9E3779B97F4A7C15)
-_FIRST: Final = np.uint64(0xBF58476D1CE4E5B9)
-_SECOND: Final = np.uint64(0x94D049BB133111EB)
 
-
-def boost_scores(
-    scores: Floats, rows: Rows, reader: SegmentReader, boosting: BoostSet, filters: Sequence[Filter], rng: Random
-) -> Floats:
-    """Return the `scores` of a segment's `rows` after the boosts. `filters` has each boost's parsed filter."""
+def compute_factors(
+    boosting: BoostSet, filters: Sequence[Filter], rng: Random, reader: SegmentReader, rows: Rows
+) -> Column:
+    """Return the `Factors` of a segment's rows. `filters` has each boost's parsed filter."""
     distinct, inverse = np.unique(rows, return_inverse=True)
-    total = np.zeros(len(distinct), np.float64) if boosting.adds_boosts else np.ones(len(distinct), np.float64)
-    touched = np.zeros(len(distinct), np.bool_)
-    for boost, filter_ in zip(boosting.boosts, filters, strict=True):
-        passes = evaluate(filter_, reader, distinct, rng) if filter_.root is not None else np.ones_like(touched)
-        factors = boost.weight * _fractions(boost, reader, distinct)
-        combined = total + factors if boosting.adds_boosts else total * factors
-        total = np.where(passes, combined, total)
-        touched |= passes
-    original = scores.astype(np.float64)
-    factor = total[inverse]
-    changed = original + factor if boosting.adds_to_score else original * factor
-    return np.where(touched[inverse], changed, original).astype(np.float32)
+    matches = [
+        np.ones(len(distinct), np.bool_) if filter_.root is None else evaluate(filter_, reader, distinct, rng)
+        for filter_ in filters
+    ]
+    factors = combine_boosts(
+        boosting, matches, lambda field_id: reader.column(field_id or reader.primary_id).take(distinct)
+    )
+    return Column(factors[inverse])
 
 
-def _fractions(boost: Boost, reader: SegmentReader, rows: Rows) -> npt.NDArray[np.float64]:
-    """Return a pseudo-random number in [0, 1) for each row, to boost its score by; all 1 if `boost` has no seed."""
-    if boost.random_seed is None:
-        return np.ones(len(rows))
-    values = rows
-    if boost.random_field_id:
-        values = np.asarray(reader.column(boost.random_field_id).take(rows).values, np.int64)
-    with np.errstate(over="ignore"):
-        mixed: npt.NDArray[np.uint64] = values.astype(np.uint64) + np.uint64(boost.random_seed) * _GOLDEN + _GOLDEN
-        mixed = (mixed ^ (mixed >> np.uint64(30))) * _FIRST
-        mixed = (mixed ^ (mixed >> np.uint64(27))) * _SECOND
-        mixed ^= mixed >> np.uint64(31)
-    return (mixed >> np.uint64(11)).astype(np.float64) * 2.0**-53
+def boosts_candidates(read: ShardRead) -> bool:
+    """Return whether the proxy must run a search as `read_candidates`, and finish it with `boost_candidates`."""
+    return read.vector is not None and read.vector.boosting is not None and read.vector.boosting.candidates > 0
+
+
+def read_candidates(read: ShardRead) -> ShardRead:
+    """Return the search for the unboosted runs from which the hits of this one come, with their factors."""
+    vector = read.vector
+    assert vector is not None and vector.boosting is not None
+    depth = count_candidates(vector.boosting.candidates, vector.k)
+    return replace(read, limit=depth, vector=replace(vector, k=depth, boosting=None, reported_boosts=vector.boosting))
+
+
+def boost_candidates(read: ShardRead, hits: Hits) -> Hits:
+    """Return the hits of a boosted search, from those of its `read_candidates`. Each run is sorted on its own."""
+    vector = read.vector
+    assert vector is not None and vector.boosting is not None
+    if not len(hits.scores):
+        return hits
+    fields = dict(hits.fields)
+    scores = boost_scores(hits.scores, np.asarray(fields.pop(BOOST_FACTORS_ID).values), vector.boosting)
+    queries = queries_of([hits], len(hits.counts))
+    positions = position_in_run(queries)
+    costs = -scores if vector.larger_is_better else scores
+    order = np.lexsort((rank_keys(hits.keys), costs, positions // vector.boosting.candidates, queries))
+    return take_hits(replace(hits, scores=scores, fields=fields), queries, order[positions < vector.k])

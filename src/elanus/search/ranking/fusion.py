@@ -2,7 +2,7 @@
 
 A row found by several searches appears once, with the values from the first search that found it. If all searches are
 element-level, each element counts as a row. The order is total: fused score, then key. Scores that
-underflow because of a ranker's factor keep the order that they had before it.
+underflow or overflow because of a decay keep the order that they had before it.
 
 Grouped hits stay grouped. A group's score is the maximum, sum or mean of the scores of its (at most `size`) best rows.
 On a tie the larger group comes first, then the one with the smaller first key.
@@ -11,14 +11,14 @@ On a tie the larger group comes first, then the one with the smaller first key.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
 import numpy.typing as npt
 
 from elanus.base.errors import InvariantError
-from elanus.functions.rankers import AVERAGE, MAX, SUM, Decay, Ranker
+from elanus.functions.rankers import AVERAGE, MAX, SCORE_MIN, SUM, Decay, Ranker
 from elanus.functions.scores import Scores
 from elanus.model.columns import Rows
 from elanus.model.reads import Hits
@@ -26,6 +26,8 @@ from elanus.model.types import Metric
 from elanus.search.grouping.reduce import group_codes, grouped_rows, groups_of
 from elanus.search.merging.path_values import read_numbers
 from elanus.search.merging.reduce import concatenate_hits, hit_ranks, key_ranks, position_in_run, queries_of, take_hits
+
+_SCORE_TINY: Final = np.finfo(np.float32).tiny
 
 
 class GroupOrder(NamedTuple):
@@ -66,9 +68,10 @@ def fuse(
     scores = merged.scores(ranker.merge)
     sign = np.float32(-1 if ranker.descends(metrics) else 1)
     tie_costs = np.zeros_like(scores)
-    if ranker.input_field_id:
-        unscaled, scores = scores, scores * ranker.factors(_read_input(hits, first, ranker))
-        tie_costs = np.where(np.abs(scores) < np.finfo(np.float32).tiny, sign * unscaled, tie_costs)
+    if isinstance(ranker, Decay):
+        unscaled, scores = scores, ranker.scale_scores(scores, _read_input(hits, first, ranker))
+        is_saturated = (np.abs(scores) < _SCORE_TINY) | (scores == SCORE_MIN)
+        tie_costs = np.where(is_saturated, sign * unscaled, tie_costs)
     costs = sign * scores
     ties = first if ties_by_search else ranks[first]
     by_cost = np.lexsort((ties, tie_costs, costs, queries[first]))
@@ -84,10 +87,9 @@ def fuse(
     )
 
 
-def _read_input(hits: Hits, rows: Rows, ranker: Ranker) -> npt.NDArray[np.float64]:
-    """Return the value of the ranker's input field for the hits at `rows`, with infinity where it is not a number."""
-    path = ranker.input_path if isinstance(ranker, Decay) else ()
-    column = read_numbers(hits.fields[ranker.input_field_id].take(rows), path)
+def _read_input(hits: Hits, rows: Rows, decay: Decay) -> npt.NDArray[np.float64]:
+    """Return the value of the decay's input field for the hits at `rows`, with infinity where it is not a number."""
+    column = read_numbers(hits.fields[decay.input_field_id].take(rows), decay.input_path)
     numbers = np.asarray(column.values, np.float64)
     return numbers if column.valid is None else np.where(column.valid, numbers, np.inf)
 

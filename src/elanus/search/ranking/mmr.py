@@ -33,7 +33,10 @@ def diversify(hits: Hits, ranker: MmrRanker, *, is_cosine: bool) -> Hits:
     `hits` must be sorted best first, with larger scores better. With `is_cosine`, the scores serve as the relevance.
     Other scores are first scaled so that the candidates' range is [0, 1].
     """
-    vectors = np.asarray(hits.fields[ranker.input_field_id].values)
+    column = hits.fields[ranker.input_field_id]
+    vectors = np.asarray(column.values)
+    if column.valid is not None:  # A null resembles nothing.
+        vectors = np.where(column.valid[:, None], vectors, np.zeros_like(vectors))
     pool_size = ranker.pool_size or ranker.candidates
     rows = []
     scores = []

@@ -1,4 +1,4 @@
-"""Pagination of reranked hits: cuts a search's hits into *runs* of `limit` hits, and a page out of the reranked runs.
+"""Pagination of reranked hits: cuts a search's hits into *runs* of candidates, and a page out of the reranked runs.
 
 A ranker reorders each run separately. The runs do not depend on the offset, so no row is on two pages. In a grouped
 search, positions count groups.
@@ -16,12 +16,14 @@ from elanus.search.grouping.reduce import group_positions
 from elanus.search.merging.reduce import concatenate_hits, key_ranks, position_in_run, queries_of, take_hits
 
 
-def list_run_starts(limit: int, offset: int) -> range:
-    """Return the start positions of the runs that the page of `limit` hits at `offset` overlaps: one or two.
+def count_candidates(run: int, hit_count: int) -> int:
+    """Return the size of the whole runs of `run` hits that hold the first `hit_count`."""
+    return -(-hit_count // run) * run
 
-    A run is `limit` consecutive hits that start at a multiple of `limit`, and are reranked together.
-    """
-    return range(offset - offset % limit, offset + limit, limit)
+
+def list_run_starts(run: int, limit: int, offset: int) -> range:
+    """Return the start positions of the runs of `run` hits that the page of `limit` hits at `offset` overlaps."""
+    return range(offset - offset % run, offset + limit, run)
 
 
 def cut_hits(hits: Hits, start: int, stop: int, *, by_best_element: bool = False) -> Hits:
@@ -38,13 +40,10 @@ def cut_hits(hits: Hits, start: int, stop: int, *, by_best_element: bool = False
     return hits if is_inside.all() else take_hits(hits, queries, np.flatnonzero(is_inside))
 
 
-def join_runs(runs: Sequence[Hits], limit: int, offset: int) -> Hits:
-    """Return the page of `limit` hits at `offset`, cut from the one or two `runs` that it overlaps.
-
-    A run is up to `limit` consecutive hits that start at a multiple of `limit`, and were reranked together.
-    """
-    starts = list_run_starts(limit, offset)
-    parts = [cut_hits(run, offset - start, offset + limit - start) for run, start in zip(runs, starts, strict=True)]
+def join_runs(runs: Sequence[Hits], run: int, limit: int, offset: int) -> Hits:
+    """Return the page of `limit` hits at `offset`, cut from the reranked `runs` of `list_run_starts`."""
+    starts = list_run_starts(run, limit, offset)
+    parts = [cut_hits(one, offset - start, offset + limit - start) for one, start in zip(runs, starts, strict=True)]
     parts = [part for part in parts if len(part.scores)] or parts[:1]
     if len(parts) == 1:
         return parts[0]

@@ -21,6 +21,7 @@ import { viewerOf } from "./principal.js";
  * @property {boolean} [partitionKey]
  * @property {boolean} [clusteringKey]
  * @property {any} [defaultValue]
+ * @property {boolean} [hasOlderModel] Whether an older function has the type and inputs of its own.
  * @property {{kind: string, input: string, inputs: string[]}} [source] The function that computes it. `input` is the main one.
  */
 /**
@@ -47,6 +48,9 @@ function inputsOf({ inputFieldNames, params }) {
   return [...(extra.match(/[^\s,"'[\]]+/g) ?? []), ...inputFieldNames];
 }
 
+/** @param {any} described A function. */
+const purposeOf = (described) => `${described.type} ${inputsOf(described).sort()}`;
+
 /**
  * Fetch a collection's schema.
  * @param {Target} target
@@ -60,7 +64,8 @@ export async function describe(target, signal) {
   const fields = [...described.fields, ...described.structFields].map((field) => {
     const found = functions.find((one) => one.outputFieldNames.includes(field.name));
     const source = found && { kind: FUNCTIONS[found.type], input: found.inputFieldNames[0], inputs: inputsOf(found) };
-    return { ...field, params: fromPairs(field.params), source };
+    const hasOlderModel = found && found !== functions.find((one) => purposeOf(one) === purposeOf(found));
+    return { ...field, params: fromPairs(field.params), source, hasOlderModel };
   });
   const key = fields.find((field) => field.primaryKey);
   const properties = fromPairs(described.properties);

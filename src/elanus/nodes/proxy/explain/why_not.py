@@ -30,6 +30,7 @@ from elanus.nodes.proxy.explain.clauses import evaluate_clauses
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.exact import exact, listed, with_params
 from elanus.nodes.proxy.reads.filters import bind_read_filter, checked_filter_offloaded
+from elanus.nodes.proxy.reads.ranked_page import plan_ranked_page
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of
 from elanus.nodes.proxy.reads.reduce import merge_parts, page_of
 from elanus.nodes.proxy.reads.request_size import run_by_size
@@ -57,6 +58,27 @@ async def diagnose(reader: Reader, entry: AdmittedEntry, request: SearchRequest,
     typed_key = key if entry.primary.data_type.is_string else parse_int64(key)
     if typed_key is None:
         raise BadParameterError(f"the primary key {entry.primary.name} is an Int64, but the id is {_quote(key)}")
+    ranked = await run_by_size(reader.compute, request.function_score, plan_ranked_page, entry, request, plan, 1)
+    if ranked.depth == plan.offset + plan.limit:
+        return await _diagnose_search(reader, entry, request, plan, typed_key)
+    page = await reader.search_entry(request, entry)
+    row, keys = f"Row {_quote(typed_key)}", listed(page.keys)
+    if typed_key in keys:
+        rank, score = keys.index(typed_key) + 1, _short(page.scores[keys.index(typed_key)])
+        message = f"{row} is returned: it is ranked {_ordinal(rank)} with the score {score}."
+        return WhyNot(id=typed_key, cause=Cause.RETURNED, message=message, rank=rank, score=score)
+    candidates = replace(ranked.plan_search(plan.read.output_field_ids), limit=ranked.depth)
+    found = await _diagnose_search(reader, entry, request, candidates, typed_key)
+    if found.cause is not Cause.RETURNED:
+        return found
+    message = f"{row} is among the {ranked.depth} candidates, but the ranker prefers {plan.limit} others."
+    return replace(found, cause=Cause.OUTRANKED, message=message)
+
+
+async def _diagnose_search(
+    reader: Reader, entry: AdmittedEntry, request: SearchRequest, plan: SearchPlan, key: int | str
+) -> WhyNot:
+    """Like `diagnose`, for the hits before a ranker."""
     fresh = freshness(request.consistency, entry)
     if request.ids is not None:
         request, positions = await reader.with_stored_vectors(entry, request, plan, fresh)
@@ -64,7 +86,7 @@ async def diagnose(reader: Reader, entry: AdmittedEntry, request: SearchRequest,
             raise BadParameterError("the row in `ids` has no vector, so the search returns nothing")
     read = replace(await reader.search_read(entry, request, plan, fresh), output_field_ids=_ranking_fields(plan))
     (hits,) = await reader.search_shards(entry, [read], one_timestamp=True)
-    return await _Diagnosis(reader, entry, plan, read, hits, typed_key).run()
+    return await _Diagnosis(reader, entry, plan, read, hits, key).run()
 
 
 def _check_supported(entry: AdmittedEntry, request: SearchRequest, plan: SearchPlan) -> None:
@@ -73,7 +95,7 @@ def _check_supported(entry: AdmittedEntry, request: SearchRequest, plan: SearchP
     if iterates(request.params) or request.aggregation or request.chains or plan.finds_elements:
         raise UnsupportedError("why_not for iterators, aggregations, function chains and searches of elements")
     score = request.function_score
-    if plan.offset and (plan.order or (score is not None and ranker_of(score, entry.schema, 1) is not None)):
+    if plan.offset and (plan.order or (score is not None and ranker_of(score, entry.schema, 1, plan.time_form.zone))):
         raise UnsupportedError("why_not with an offset into reordered hits (add the offset to the limit instead)")
 
 

@@ -216,8 +216,10 @@ class HybridReader:
     ) -> _SubSearch:
         request = narrow_search(whole, one, ranking.offset + ranking.limit)
         compute, score = self._reader.compute, request.function_score
-        if score is not None and await run_by_size(compute, score, ranker_of, score, entry.schema, 1) is not None:
-            raise RequestError("a single search of a hybrid search takes boosts only, no ranker")
+        if score is not None:
+            ranker = await run_by_size(compute, score, ranker_of, score, entry.schema, 1, entry.timezone)
+            if ranker is not None:
+                raise RequestError("a single search of a hybrid search takes boosts only, no ranker")
         if any(chain.stage == Stage.WHOLE for chain in request.chains):
             raise BadParameterError("function chain stage L2Rerank is not supported in one search of a hybrid search")
         plan, positions = await search_plan_offloaded(compute, entry, request, is_part=True), None
@@ -225,7 +227,7 @@ class HybridReader:
             request, positions = await self._reader.with_stored_vectors(entry, request, plan, fresh)
             if not len(positions):
                 return _SubSearch(plan, None, positions)
-        read = await self._reader.search_read(entry, request, plan, fresh)
+        read = await self._reader.search_read(entry, request, plan, fresh, is_part=True)
         return _SubSearch(plan, with_fields(entry, read, ranking.read_ids), positions)
 
     async def _hits(
@@ -364,7 +366,8 @@ def _ranking(entry: CollectionEntry, request: HybridSearchRequest, query_count: 
         ranker, chain = merging_chain(request.chains, entry.schema, query_count, len(request.requests))
         check_rerank_models(entry, chain)
     elif request.function_score is not None and request.function_score.functions:
-        ranker = ranker_of(request.function_score, entry.schema, query_count)
+        zone = time_form_of(_time_params(request), entry.timezone).zone
+        ranker = ranker_of(request.function_score, entry.schema, query_count, zone)
         if ranker is None:
             raise RequestError(
                 "unsupported rerank function: [boost] , list of supported [decay,mmr,model,rrf,weighted]"

@@ -6,17 +6,17 @@ from collections.abc import Sequence
 from functools import partial
 
 import msgspec
+import pyarrow.compute as pc
 
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_or_offload
 from elanus.base.telemetry.profile import stage
 from elanus.functions.rankers import AnyRanker, BestScoreRanker, MinMaxRanker, MmrRanker, ModelRanker
-from elanus.functions.score_parameters import fit_to_window
+from elanus.model.columns import to_arrow
 from elanus.model.errors import UnsupportedError
 from elanus.model.reads import Hits
 from elanus.model.types import Metric
 from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.nodes.proxy.reads.search_plan import SearchPlan
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder, fuse
 from elanus.search.ranking.min_max import scale_min_max
@@ -27,18 +27,6 @@ def check_model(entry: CollectionEntry, ranker: AnyRanker | None) -> None:
     """Reject an unusable reranking model before any search is run."""
     if isinstance(ranker, ModelRanker):
         entry.services.models.reranker(ranker.params)
-
-
-def deepen_for_mmr(plan: SearchPlan, ranker: MmrRanker) -> tuple[SearchPlan, MmrRanker]:
-    """Return the plan that finds the ranker's candidates, and the ranker that picks the plan's page from them."""
-    ranker = fit_to_window(ranker, plan.offset + plan.limit, is_grouped=plan.grouping is not None, offset=plan.offset)
-    return deepen(plan, ranker.candidates), ranker
-
-
-def deepen(plan: SearchPlan, hit_count: int) -> SearchPlan:
-    """Return the plan that finds this many hits, or groups, for each query."""
-    replace = msgspec.structs.replace
-    return replace(plan, vector=replace(plan.vector, k=hit_count), read=replace(plan.read, limit=hit_count))
 
 
 async def rank(
@@ -75,7 +63,7 @@ async def _rank(
     if not len(found.scores):
         return found
     judge = entry.services.models.reranker(ranker.params)
-    texts = found.fields[ranker.input_field_id].values
+    texts = pc.fill_null(to_arrow(found.fields[ranker.input_field_id]), "")
     judged = msgspec.structs.replace(found, scores=await judge.scores(ranker.queries, found.counts.tolist(), texts))
     return await run_or_offload(compute, cost_us, fuse, [judged], [Metric.IP], BestScoreRanker(), order)
 

@@ -124,7 +124,9 @@ class IteratorReader:
         fresh = freshness(request.consistency, entry, is_iterator=True)
         ranker, score = None, request.function_score
         if score is not None:
-            ranker = await run_by_size(self._reader.compute, score, ranker_of, score, entry.schema, 1)
+            ranker = await run_by_size(
+                self._reader.compute, score, ranker_of, score, entry.schema, 1, plan.time_form.zone
+            )
             if isinstance(ranker, MmrRanker):
                 raise UnsupportedError("the mmr reranker in a search iterator")
             check_search_count(ranker, 1)

@@ -88,9 +88,10 @@ export function readSearch(source, query) {
   const modes = ["text", "vector", "row"].filter((mode) => fieldsFor(source, mode).length);
   const by = modes.find((mode) => mode === query.get("by")) ?? (modes[0] === "text" ? "text" : "row");
   const usable = fieldsFor(source, by).map((field) => field.name);
+  const current = fieldsFor(source, by).flatMap((field) => (field.hasOlderModel ? [] : [field.name]));
   const settings = (query.has("in2") ? ["", "2"] : [""]).map((suffix) => {
     const named = (query.get(`in${suffix}`) ?? "").split(",").filter((name) => usable.includes(name));
-    const fields = named.length ? named : usable.slice(0, by === "text" ? undefined : 1);
+    const fields = named.length ? named : current.slice(0, by === "text" ? undefined : 1);
     const text = query.get(`weights${suffix}`) ?? "";
     const stated = text.split(",").filter(Boolean).map(Number);
     const weights = stated.length === fields.length ? stated : fields.map(() => 1);

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from elanus.http import http1
+from elanus.http import http1, uploads
 from elanus.http.limits import MIB, HttpLimits
 from tests.http.sites import serving
 from tests.support.waiting import WAIT_S_MAX
@@ -42,7 +42,17 @@ def test_one_connection_many_requests() -> None:
     assert served.reports == []
 
 
-def test_a_large_body_waits_for_earlier_ones_and_a_small_one_does_not() -> None:
+def test_a_slow_body_holds_up_later_ones_only_briefly() -> None:
+    bodies = uploads.Uploads(lambda earlier_bytes: not earlier_bytes)
+    assert bodies.may_continue("slow", MIB, 0.0)
+    assert not bodies.may_continue("second", MIB, 1.0)
+    assert bodies.may_continue("slow", 2 * MIB, 1.5)
+    assert bodies.may_continue("second", MIB, 2.5)
+    assert not bodies.may_continue("third", MIB, 2.5)
+
+
+def test_a_large_body_waits_for_earlier_ones_and_a_small_one_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(uploads, "PRECEDENCE_S_MAX", WAIT_S_MAX)
     size_bytes, pauses = 8 * MIB, []
     head = b"POST /x HTTP/1.1\r\nhost: h\r\nconnection: close\r\ncontent-length: %d\r\n\r\n"
 

@@ -30,7 +30,7 @@ def ranker(kind: str, *fields: str, **params: Any) -> Function:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
-    started = LocalServer(tmp_path_factory.mktemp("ranked"))
+    started = LocalServer(tmp_path_factory.mktemp("ranked"), "--memory=1G")
     yield started.wait_ready()
     started.kill()
 
@@ -101,6 +101,16 @@ def test_a_repeated_key_keeps_the_fields_of_its_own_row(client: MilvusClient) ->
     for chosen in (ranker("decay", "seen", **BY_TIME), ranker("boost", weight=2)):
         ((hit,),) = client.search("twice", [[1, 0, 0, 0]], limit=1, ranker=chosen, output_fields=["tag"])
         assert hit["tag"] == "near"
+        assert client.search("twice", [[1, 0, 0, 0]], "id > 1", ranker=chosen, output_fields=["*"]) == [[]]
+
+
+def test_large_candidates_of_a_batch_need_not_fit_in_one_response(client: MilvusClient) -> None:
+    create(client, "long")
+    rows = [{"id": key, "vector": [1, key, 0, 0], "age": key, "text": "x" * 60_000} for key in range(100)]
+    client.insert("long", rows)
+    decay = ranker("decay", "age", function="exp", origin=7, scale=0.1)
+    found = client.search("long", [[1, 1, 0, 0], [-1, -1, 0, 0]] * 13, limit=1, ranker=decay, output_fields=["age"])
+    assert [[hit["age"] for hit in hits] for hits in found] == [[7]] * 26
 
 
 @pytest.fixture(scope="module")

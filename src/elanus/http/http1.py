@@ -109,7 +109,7 @@ class Http1Connection(asyncio.Protocol):
                 if event is h11.NEED_DATA:
                     if self._protocol.they_are_waiting_for_100_continue:
                         self._send(h11.InformationalResponse(status_code=100, headers=[]))
-                    if self._upload_timer is None and not self._host.uploads.may_continue(self, self._body_bytes):
+                    if self._upload_timer is None and not self._may_read_body():
                         self._transport.pause_reading()
                         self._pause_upload()
                     return
@@ -119,12 +119,15 @@ class Http1Connection(asyncio.Protocol):
         except h11.RemoteProtocolError as error:
             self._refuse(error.error_status_hint, f"{error}\n")
 
+    def _may_read_body(self) -> bool:
+        return self._host.uploads.may_continue(self, self._body_bytes, self._host.loop.time())
+
     def _pause_upload(self) -> None:
         self._upload_timer = self._host.loop.call_later(PAUSE_S, self._resume_upload, self._host.loop.time())
 
     def _resume_upload(self, since_s: float) -> None:
         self._upload_paused_s += self._host.loop.time() - since_s
-        if not self._host.uploads.may_continue(self, self._body_bytes):
+        if not self._may_read_body():
             self._pause_upload()
             return
         self._upload_timer = None

@@ -74,7 +74,8 @@ def query_chunks(queries: np.ndarray, query_bytes: float) -> list[np.ndarray]:
 def of_all_chunks(chunks: Sequence[Hits]) -> Hits:
     """Return the hits of consecutive chunks of queries as the hits of one search."""
     counts = np.concatenate([chunk.counts for chunk in chunks])
-    stacked = concatenate_hits([msgspec.structs.replace(chunk, counts=counts[:0]) for chunk in chunks])
+    filled = [chunk for chunk in chunks if len(chunk.scores)] or chunks[:1]  # An empty one may lack fields.
+    stacked = concatenate_hits([msgspec.structs.replace(chunk, counts=counts[:0]) for chunk in filled])
     return msgspec.structs.replace(
         stacked,
         counts=counts,

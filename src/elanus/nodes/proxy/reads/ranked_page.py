@@ -64,6 +64,20 @@ class RankedPage(NamedTuple):
             return tuple(self.chain.field_ids.values())
         return () if self.ranker is None else (self.ranker.input_field_id,)
 
+    @property
+    def spared_count(self) -> int:
+        """How many of a query's candidates come after its page."""
+        return self.fetched_count - self.plan.offset - self.plan.limit
+
+    def take_queries(self, request: SearchRequest, start: int, stop: int) -> tuple[SearchRequest, RankedPage]:
+        """Return the request and its page for the queries in [start, stop)."""
+        ranker, ids = self.ranker, None if request.ids is None else request.ids.slice(start, stop)
+        if isinstance(ranker, ModelRanker):
+            ranker = replace(ranker, queries=ranker.queries[start:stop])
+        return replace(request, queries=request.queries[start:stop], ids=ids, query_count=0), self._replace(
+            ranker=ranker
+        )
+
     def plan_search(self, field_ids: tuple[int, ...]) -> SearchPlan:
         """Return the plan that finds the candidates, with these output fields."""
         read = replace(self.plan.read, limit=self.depth, output_field_ids=field_ids)
@@ -72,8 +86,8 @@ class RankedPage(NamedTuple):
     def list_late_fields(self, entry: CollectionEntry, query_count: int) -> tuple[int, ...]:
         """Return the output fields that are worth fetching for the page alone, by its keys."""
         plan = self.plan
-        spared_rows = query_count * (self.fetched_count - plan.offset - plan.limit)
-        if spared_rows <= 0 or plan.grouping is not None or plan.finds_elements:
+        spared_rows = query_count * self.spared_count
+        if not spared_rows or plan.grouping is not None or plan.finds_elements:
             return ()
         late_ids = set(plan.read.output_field_ids) - {entry.primary.field_id, *self.read_ids}
         late_ids -= {key.field_id for key in plan.order}

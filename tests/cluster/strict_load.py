@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 from pymilvus import MilvusClient
 
+from elanus.testing.client import REPEATED_KEYS
 from tests.support.waiting import wait_until
 
 DIMENSION = 8
@@ -57,7 +58,9 @@ class StrictLoad:
 
     def create(self) -> None:
         """Create the collection, with two shards and sealed segments."""
-        self.client.create_collection(self.name, DIMENSION, num_shards=2, metric_type="L2", timeout=CALL_S_MAX)
+        self.client.create_collection(
+            self.name, DIMENSION, num_shards=2, metric_type="L2", timeout=CALL_S_MAX, properties=REPEATED_KEYS
+        )
         self.client.insert(self.name, rows(range(FIRST_ROWS)), timeout=CALL_S_MAX)
         self.client.flush(self.name, timeout=CALL_S_MAX)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 import re
 import shlex
@@ -13,8 +14,8 @@ from pathlib import Path
 import pymilvus
 import pytest
 
+from elanus.app import cli
 from tests.objects.slow_s3 import BUCKET, slow_s3
-from tests.support.manual import ROOT, list_options
 from tests.support.servers import LocalServer, elanus
 
 pytestmark = [pytest.mark.slow, pytest.mark.extended]
@@ -102,7 +103,8 @@ def test_every_command_works_on_the_secured_server(
         run(f"backup s3://{BUCKET}/backups --from", operator)
     assert {key_id for method, key_id in key_ids if method == "PUT"} == {"own-key"}
 
-    assert tried == {command for command, option in list_options(ROOT / "docs") if option == "--token"}
+    (commands,) = (action.choices for action in cli.parser()._actions if isinstance(action, argparse._SubParsersAction))
+    assert tried == {name for name, parser in commands.items() if "--token" in parser._option_string_actions}
     assert server.stop() == 0
     events = map(json.loads, Path("audit.jsonl").read_text().splitlines())
     backup = next(event for event in events if event["call"] == "take_moment")

@@ -76,7 +76,7 @@ def test_joins_agree_with_the_model(tmp_path: Path, seed: int) -> None:
 
 
 def test_a_release_without_joins_reads_a_joined_store_and_erases_from_it(tmp_path: Path) -> None:
-    config = joins.with_joins(choose_config(0))
+    config = joins.with_joins(replace(choose_config(0), keys="unique"))
     deployment = Deployment(tmp_path, config)
     session = Session(0, config, deployment)
 
@@ -84,15 +84,19 @@ def test_a_release_without_joins_reads_a_joined_store_and_erases_from_it(tmp_pat
         return max(session.client.list_persistent_segments(NAME), key=lambda segment: segment.num_rows)
 
     try:
+        current, deployment.release = deployment.release, previous_release(tmp_path / "release", commit=COMMIT_0_8)
         deployment.start()
-        session.create_collection()
+        session.create_collection()  # A new one would have a later format.
+        deployment.stop()
+        deployment.release, older = current, deployment.release
+        deployment.start()
         assert joins.join(session, joins.TOLERATED) == "completed"
         check_reads(session)
         operations.restore(session)
         joined = find_largest_segment()
         assert joined.num_rows > 3 * joins.FULL_ROWS
         deployment.stop()
-        deployment.release = previous_release(tmp_path / "release", commit=COMMIT_0_8)
+        deployment.release = older
         deployment.start()
         check_reads(session)
         erased = session.state.rows[:1]

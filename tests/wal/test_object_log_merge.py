@@ -340,7 +340,7 @@ async def confirm(): ...
 
 async def main(directory, pchannel, first, end):
     runtime = real_runtime(print)
-    log = ObjectLog(runtime, await open_posix(runtime, directory), merges_slots=False)
+    log = ObjectLog(runtime, await open_posix(runtime, directory))
     for after in (Position(1, sequence, 0) for sequence in range(int(first), int(end))):
         for reading in (log.open(pchannel, 2, after, confirm), log.survey(pchannel).read(after, lambda *_: None)):
             try:

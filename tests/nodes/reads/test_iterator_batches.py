@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from elanus.model.requests import SearchReply
+from elanus.testing.client import REPEATED_KEYS
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import Client, at, python_values, row, run
 
@@ -94,7 +95,7 @@ def test_pages_hold_every_row_once(
 ) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create(shard_count=shards)
+        await client.create(shard_count=shards, properties=REPEATED_KEYS)
         retained: set[int] = set()
         for step in steps:
             await write(client, retained, step)

@@ -14,7 +14,7 @@ from elanus.nodes.streaming.shard_reader import ShardReader
 from elanus.search import masks
 from elanus.search.plan import queries
 from elanus.segment import access_paths
-from elanus.testing.client import Client, row
+from elanus.testing.client import REPEATED_KEYS, Client, row
 from elanus.testing.sim import scenario
 from elanus.testing.sim.plan import Plan
 from elanus.testing.sim.scenario import VirtualCluster, simulate
@@ -37,7 +37,7 @@ FAULTS = ("streaming-1", "streaming-2", "query-1", "query-2")
 
 async def write_and_read(rng: random.Random, cluster: VirtualCluster) -> None:
     client, written = Client(cluster), list[tuple[int, int]]()
-    await client.create(properties={"collection.autocompaction.enabled": "false"})
+    await client.create(properties={"collection.autocompaction.enabled": "false"} | REPEATED_KEYS)
     for number in range(9):
         batch = [(key, key + rng.randrange(20)) for key in rng.sample(range(60), 40 if number % 3 == 0 else 6)]
         await answered(cluster, client.count)  # The insert is not repeated, so the cluster must be up.

@@ -12,7 +12,7 @@ from elanus.meta.records import ReplayFrom, decode, replay_key
 from elanus.model.channel import pchannel_of
 from elanus.nodes.streaming.applied_writes import AppliedWrites
 from elanus.nodes.streaming.channel import Channel
-from elanus.testing.client import Client, rows
+from elanus.testing.client import REPEATED_KEYS, Client, rows
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 from tests.testing.sim.outages import client_via, owner, streaming
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 async def loaded(cluster: VirtualCluster) -> Client:
     client = client_via(cluster)
     await cluster.sleep(1)
-    await client.create()
+    await client.create(properties=REPEATED_KEYS)
     return client
 
 

@@ -194,6 +194,7 @@ def test_routes_of_milvus_that_read_or_write_drop_no_limit(rest: RestClient) -> 
         assert advice in send(path, **body)["message"], (path, body)
     assert send("/v1/vector/delete", id=[0], filter="id > 0")["code"] == 200
     assert [row["id"] for row in send("entities/query", expr="id < 2", comment="x")["data"]] == [0, 1]
+    assert "no effect" not in send("roles/drop", roleName="none", dbName="default").get("message", "")
     assert send("partitions/list", partitionNames=["north"])["code"] == 0  # The Node.js client's type requires it.
 
 

@@ -5,7 +5,7 @@ Those are Elanus's own routes, and Milvus's that read, write or delete. Its othe
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -66,13 +66,15 @@ class CheckedMembers:
                     f"{name} would have no effect in the URL, so nothing was done: put it in the body"
                 )
 
-    def _ignore(self, spelling: str, value: Any, accepted_names: Iterable[str]) -> None:
+    def _ignore(self, spelling: str, value: Any, accepted_names: Collection[str]) -> None:
         nested = value if isinstance(value, dict) and fold_name(spelling) in _OPTION_GROUPS else {}
         self._unknown_names.update((spelling,), nested)
         if len(self._unknown_names) > UNKNOWN_NAMES_MAX:
             raise BadParameterError(f"the body has more than {UNKNOWN_NAMES_MAX} unknown members: remove them")
         for name, member in ((spelling, value), *nested.items()):
-            if not is_empty(member) and (limit := self._find_limit(name)):
+            limit = None if is_empty(member) else self._find_limit(name)
+            # Some SDKs send their database to every route.
+            if limit and (limit is not Limit.DATABASE or "dbName" in accepted_names):
                 place = spelling if member is value else f"{spelling}.{name}"
                 advice = _advise(limit, accepted_names)
                 raise BadParameterError(f"the member {place} would have no effect, so nothing was done: {advice}")
@@ -92,7 +94,7 @@ def _advise(limit: Limit, accepted_names: Iterable[str]) -> str:
     names = list(accepted_names)
     if limit is Limit.RANGE and (group := next((one for one in ("searchParams", "params") if one in names), "")):
         return f"put radius and range_filter into {group}"
-    if limit is Limit.DATABASE and "dbName" in names:
+    if limit is Limit.DATABASE:
         return "use dbName"
     return advise(limit, names, "this route")
 

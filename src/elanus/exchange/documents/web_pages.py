@@ -24,8 +24,9 @@ _CONTENT_SHARE_MIN: Final = {"main": 1 / 3, "article": 0.8}
 _MARGIN: Final = "margin"
 _SUPERSCRIPT: Final = "\u2063"
 """Encloses a superscript until `_mark_exponents`. It is invisible, and means nothing in a passage."""
-_EXPONENT: Final = re.compile(r"(?<=\d)\u2063(?!\[|(?:st|nd|rd|th|er?|re|ème|[oaºª])\u2063)([^\u2063\n]+)\u2063")
-"""One that would change the number before it: neither a footnote nor the ending of an ordinal."""
+_RAISED_TEXT: Final = re.compile(f"(\\d?){_SUPERSCRIPT}([^{_SUPERSCRIPT}]*){_SUPERSCRIPT}")
+_NO_EXPONENT: Final = re.compile(r"\[.*|st|nd|rd|th|er?|re|ème|[oaºª]|")
+"""A footnote, or the ending of an ordinal."""
 _MARGIN_NAMES: Final = frozenset(
     {"nav", "aside", "header", "footer", "navigation", "complementary", "banner", "contentinfo"}
 )
@@ -85,7 +86,12 @@ def convert_html(html: str) -> str:
 
 def _mark_exponents(text: str) -> str:
     """Write 10³ as 10^3^. Other superscripts join their word, so that a search for 21st or m2 finds them."""
-    return _EXPONENT.sub(r"^\1^", text).replace(_SUPERSCRIPT, "")
+
+    def mark(found: re.Match[str]) -> str:
+        digit, raised = found.groups()
+        return f"{digit}^{raised}^" if digit and not _NO_EXPONENT.fullmatch(raised) else digit + raised
+
+    return _RAISED_TEXT.sub(mark, text).replace(_SUPERSCRIPT, "")
 
 
 def convert_fragment(html: str, first_number: int) -> list[Line]:

@@ -90,6 +90,12 @@ def factor(ranker: AnyRanker, key: int) -> Any:
     return f4(max(ranker.decay, 1 - away * (1 - ranker.decay) / ranker.scale))
 
 
+def scaled(score: Any, by: Any) -> Any:
+    if score >= 0:
+        return f4(score * by)
+    return f4(max(float(score) / float(by) if by else -math.inf, float(np.finfo(f4).min)))
+
+
 def fused_one(
     ranker: AnyRanker, orders: list[list[int]], answers: list[Answer], metrics: list[Metric]
 ) -> dict[int, Any]:
@@ -103,7 +109,7 @@ def fused_one(
         for part in parts:
             total = f4(total + part)
         merged = {SUM: total, MAX: max(parts), AVERAGE: f4(total / f4(len(parts)))}[ranker.merge]
-        out[key] = f4(merged * factor(ranker, key))
+        out[key] = scaled(merged, factor(ranker, key))
     return out
 
 
@@ -175,7 +181,8 @@ def test_fusion(data: Any, searches: int, queries: int, text: bool) -> None:
         if unscaled is not None:
             unscaled_keys = map(int, unscaled.keys.slice(start, start + count).values.tolist())
             before = dict(zip(unscaled_keys, unscaled.scores[start : start + count].tolist(), strict=True))
-            tie_costs = np.where(np.abs(scores) < np.finfo(f4).tiny, [-before[key] for key in keys], 0).tolist()
+            is_saturated = (np.abs(scores) < np.finfo(f4).tiny) | (scores == np.finfo(f4).min)
+            tie_costs = np.where(is_saturated, [-before[key] for key in keys], 0).tolist()
         hits = list(zip((sign * scores).tolist(), tie_costs, keys, strict=True))
         assert hits == sorted(hits)
         assert fused.fields.get(AGE) is None or fused.fields[AGE].values[start : start + count].tolist() == [

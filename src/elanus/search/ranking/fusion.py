@@ -154,7 +154,8 @@ def _in_groups(selected: Rows, rows: _Rows, order: GroupOrder) -> Rows:
     first = members[starts]
     group_costs = rows.costs[first]
     if order.scorer != MAX:
-        group_costs = np.add.reduceat(rows.costs[members], starts)
+        with np.errstate(over="ignore"):  # A decay may have left scores of `SCORE_MIN`.
+            group_costs = np.add.reduceat(rows.costs[members], starts)
     if order.scorer == AVERAGE:
         group_costs = group_costs / sizes.astype(np.float32)
     number = np.empty(len(starts), np.int64)

@@ -198,6 +198,7 @@ def test_search_text_of_one_field_keeps_its_own_score(client: MilvusClient) -> N
     assert best["$score"] == pytest.approx(10 * sum(plain[2].values()))
 
 
+@pytest.mark.skipif(not hasattr(MilvusClient, "drop_function_field"), reason="needs pymilvus 3")
 def test_the_short_calls_use_the_oldest_function_until_its_drop(client: MilvusClient) -> None:
     schema, indexes = client.create_schema(), client.prepare_index_params()
     schema.add_field("id", DataType.INT64, is_primary=True)

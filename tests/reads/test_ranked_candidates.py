@@ -207,12 +207,14 @@ def test_the_short_calls_use_the_oldest_function_until_its_drop(client: MilvusCl
         schema.add_field(name, DataType.SPARSE_FLOAT_VECTOR)
         schema.add_function(Function(name, FunctionType.BM25, ["text"], [name]))
         indexes.add_index(name, metric_type="BM25")
-    client.create_collection("twins", schema=schema, index_params=indexes)
+    client.create_collection("two_models", schema=schema, index_params=indexes)
     for name in ("old", "new"):
-        elanus.import_table(client, "twins", [{"id": 1, "text": "a kite"}], words="text", progress=False)
-        assert [list(row["$scores"]) for row in elanus.search_text(client, "twins", "kite", scores=True)] == [[name]]
+        elanus.import_table(client, "two_models", [{"id": 1, "text": "a kite"}], words="text", progress=False)
+        assert [list(row["$scores"]) for row in elanus.search_text(client, "two_models", "kite", scores=True)] == [
+            [name]
+        ]
         if name == "old":
-            client.drop_function_field("twins", name)
+            client.drop_function_field("two_models", name)
 
 
 def test_a_copy_names_the_computed_column(news: MilvusClient) -> None:

@@ -21,7 +21,7 @@ def is_unauthenticated(settings: Settings) -> bool:
 
 
 def check_client_port(settings: Settings) -> None:
-    """Raise SettingsError if the client port would serve the network without authentication, and nobody said so."""
+    """Raise SettingsError if the client port would serve the network without authentication by default."""
     if is_unauthenticated(settings) and not settings.access.may_be_off:
         raise SettingsError(
             f"other machines can reach {settings.server.host}, and access.enabled is not set. To require passwords, "

@@ -54,7 +54,7 @@ class LocalServer:
     def __init__(self, directory: Path | str, *flags: str, prefix: tuple[str, ...] = (), spawn: bool = False) -> None:
         self.folder = Path(directory)
         self.started_s = time.monotonic()
-        self.said = tempfile.TemporaryFile("w+")  # noqa: SIM115 - it lives as long as the server
+        self.said = tempfile.NamedTemporaryFile("w", delete_on_close=False)  # noqa: SIM115 - it outlives the server
         if "--port" not in flags:
             # Port 0 may be that of an earlier server. While an old client waits to reconnect to it, gRPC fails the
             # calls of every new client of that address in this process.
@@ -111,9 +111,8 @@ class LocalServer:
         return self.process.poll() is None
 
     def errors(self) -> str:
-        """Return the standard error output so far."""
-        self.said.seek(0)
-        return self.said.read()
+        """Return the standard error output so far. A seek in `said` would also move the server's next write."""
+        return Path(self.said.name).read_text()
 
     def kill(self) -> None:
         """Send SIGKILL, if the process still runs, and wait for it to exit."""

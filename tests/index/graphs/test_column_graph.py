@@ -19,7 +19,7 @@ from elanus.index.graphs.column_graph import COLUMN_GRAPH_VERSION
 from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, Widths
 from elanus.index.planner import Scorer, VectorSearch, search_planned
 from elanus.index.segment_build import BuiltIndex, build_for_segment
-from elanus.index.vectors import Residency, Vectors, as_float32
+from elanus.index.vectors import Residency, Vectors
 from elanus.model.types import DataType, Metric
 from elanus.testing.conformance.datasets import Data
 from elanus.testing.conformance.recall import measure_served_recall
@@ -78,7 +78,7 @@ def check_both_ways(built: BuiltIndex, stored: np.ndarray, keep: np.ndarray | No
 )
 def test_narrow_types_get_the_same_graph(data_type: DataType, stored: np.ndarray, metric: Metric) -> None:
     resolved = ResolvedIndex("HNSW", metric, PARAMS | {"code": "FP16"}, True)
-    check_both_ways(build_for_segment(resolved, as_float32(stored), 1, data_type=data_type), stored)
+    check_both_ways(build_for_segment(resolved, stored, 1, data_type=data_type), stored)
 
 
 def test_hnsw_sq_is_the_same_graph() -> None:

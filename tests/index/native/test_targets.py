@@ -11,7 +11,7 @@ import pytest
 from elanus.base.native.program import load
 from elanus.base.native.targets import TARGETS, usable_targets
 from elanus.index.contract import RowMask
-from elanus.index.graphs.walk_codes import encode_rows
+from elanus.index.graphs.walk_codes import allocate_codes, encode_block
 from elanus.index.native.builder import build_graph
 from elanus.index.native.graph import KERNEL, KernelGraph, Widths
 from elanus.index.scan.faiss_kernels import faiss_metric, library
@@ -45,7 +45,8 @@ def digest_of(entries: Mapping[str, Callable[..., int]]) -> str:
                 digest.update(faiss.serialize_index(index))
                 graph = KernelGraph.of(index, index.storage, metric, index)
                 assert graph is not None
-                codes = encode_rows(values)
+                codes = allocate_codes(len(values), values)
+                encode_block(codes, 0, values)
                 digest.update(codes.rows.tobytes())
                 for one in (
                     graph,

@@ -81,7 +81,7 @@ def test_a_restart_verifies_only_links_and_codes_until_the_files_fit(
 
 @pytest.mark.usefixtures("page_cache")
 def test_a_graph_without_usable_codes_walks_its_vectors(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("elanus.index.graphs.hnsw.sq8_ranks_well", lambda *_: False)
+    monkeypatch.setattr("elanus.index.graphs.sq8_fitness.RECALL_MIN", 2.0)
     monkeypatch.setattr("elanus.index.graphs.column_graph.calibrate_codes", lambda *_: ())
 
     async def scenario(world: World) -> None:

@@ -13,13 +13,15 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.index.contract import Floats, Rows
-from elanus.index.duplicates import hash_rows
+from elanus.index.duplicates import Hashes, hash_rows
 from elanus.index.vectors import Vectors
 
+type Checksums = npt.NDArray[np.uint32]
 
-def checksum_rows(vectors: Floats) -> npt.NDArray[np.uint32]:
-    """Return a checksum (n,) of each vector: the upper 32 bits of its hash, which depend on all of its bits."""
-    return (hash_rows(vectors) >> np.uint64(32)).astype(np.uint32)
+
+def checksum_hashes(hashes: Hashes) -> Checksums:
+    """Return the checksums of vectors with these hashes: the upper 32 bits, which depend on all bits of a vector."""
+    return (hashes >> np.uint64(32)).astype(np.uint32)
 
 
 class CheckedRows(Vectors):
@@ -30,9 +32,9 @@ class CheckedRows(Vectors):
 
     _stored: Vectors
     _unverified: Vectors
-    _checksums: npt.NDArray[np.uint32]
+    _checksums: Checksums
 
-    def __init__(self, stored: Vectors, checksums: npt.NDArray[np.uint32]) -> None:
+    def __init__(self, stored: Vectors, checksums: Checksums) -> None:
         self.__dict__.update(_stored=stored, _unverified=stored.unverified, _checksums=checksums)  # It is frozen.
 
     def __len__(self) -> int:
@@ -43,6 +45,6 @@ class CheckedRows(Vectors):
 
     def take(self, rows: Rows) -> Floats:
         vectors = self._unverified.take(rows)
-        if checksum_rows(vectors).tobytes() == self._checksums[rows].tobytes():
+        if checksum_hashes(hash_rows(vectors)).tobytes() == self._checksums[rows].tobytes():
             return vectors
         return self._stored.take(rows)

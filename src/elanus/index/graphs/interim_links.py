@@ -298,7 +298,7 @@ def _run_kernel(
     arrays = {"graph": graph, "levels": links.levels, "locks": np.zeros(len(links), np.uint8)} | arrays
     addresses = {name: address_of(array) for name, array in arrays.items()}
     insertion = Insertion.packed(**addresses, count=len(arrays["rows"]), chunk=CHUNK_ROWS, ef=ef)
-    run_build_step(partial(run_insertion, insertion), vectors.values)
+    run_build_step(partial(run_insertion, insertion), vectors.values.nbytes)
 
 
 def _chain(links: InterimLinks, originals: Rows, is_linked: Bools) -> InterimLinks:

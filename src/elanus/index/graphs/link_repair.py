@@ -11,12 +11,12 @@ from typing import Final
 
 import numpy as np
 
-from elanus.index.calibrate import RANKS, in_threads
-from elanus.index.contract import BestRows, Floats, Rows
-from elanus.index.graphs.slack import first_ef
+from elanus.index.calibrate import RANKS
+from elanus.index.contract import Floats, Rows
+from elanus.index.graphs.slack import first_ef, search_in_threads
 from elanus.index.native.builder import Links
 from elanus.index.native.graph import KernelGraph, Widths
-from elanus.index.scan.faiss_kernels import FaissGraph, library, thread_limit
+from elanus.index.scan.faiss_kernels import FaissGraph, library
 from elanus.model.types import Metric
 
 CHECKED_ROWS: Final = 8192
@@ -37,17 +37,13 @@ def link_hidden_rows(graph: FaissGraph, values: Floats, metric: Metric, copies: 
     kernel_graph = KernelGraph.of(graph, graph.storage, metric, graph)
     assert kernel_graph is not None
     walk = kernel_graph.skipping(copies).walk(RANKS[0], None, Widths.fixed(first_ef(RANKS[0])))
-
-    def search(queries: Floats, k: int, ef: int) -> BestRows:
-        return walk.run(queries)[0]
-
     is_original = np.ones(len(values), np.bool_)
     if copies is not None:
         is_original = np.unpackbits(copies.view(np.uint8), count=len(values), bitorder="little") == 0
     originals = np.flatnonzero(is_original)
     for start in range(0, len(originals), CHECKED_ROWS):
         rows = originals[start : start + CHECKED_ROWS]
-        hits = in_threads(search, thread_limit())(values[rows], RANKS[0], 0).rows
+        hits = search_in_threads(walk, values[rows]).rows
         is_hidden = (hits != rows[:, None]).all(axis=1)
         for sources in hits[is_hidden, :ADDED_LINKS_MAX].T:
             is_linked = (sources >= 0) & is_original[sources]

@@ -177,12 +177,12 @@ class IvfType(Declaration):
         lists.cp.spherical = metric is Metric.COSINE
         least = max(count, self.training_rows_min(trailer.params))
         sample = training_rows(prepare(draw_rows(values, self._training_rows_max(trailer.params)), metric), least)
-        run_build_step(partial(index.train, sample), values)
+        run_build_step(partial(index.train, sample), values.nbytes)
         del sample
         step = max(1, ADDED_BYTES_MAX // (4 * dimension))
         for start in range(0, len(values), step):
             report_progress((1 + start / len(values)) / 2)
-            run_build_step(partial(index.add, prepare(values[start : start + step], metric)), values)
+            run_build_step(partial(index.add, prepare(values[start : start + step], metric)), values.nbytes)
         return index
 
     def _calibrate(self, index: FaissIndex, values: Floats, trailer: Trailer, query_count: int) -> tuple[Effort, ...]:

@@ -147,7 +147,7 @@ class BinIvfFlat(Declaration):
         list_count = max(1, min(int(resolved.params["nlist"]), row_count))
         metric = resolved.metric or Metric.HAMMING
         with threads_set(threads):
-            arrays = run_build_step(partial(_cluster, values, list_count), values)
+            arrays = run_build_step(partial(_cluster, values, list_count), values.nbytes)
             efforts = _efforts(BinaryLists(arrays), values, metric, threads)
         trailer = Trailer(self.name, metric, row_count, 8 * width, {"nlist": list_count}, efforts)
         return write_arrays(arrays, trailer)

@@ -220,6 +220,15 @@ class KernelGraph:
         return cls(link_fields(index, metric) | walked_fields | _scoring_by_rows(exact_fields) | bound, alive)
 
     @classmethod
+    def of_parts(cls, frame: FaissGraph, slots: np.ndarray, codes: np.ndarray, metric: Metric) -> KernelGraph:
+        """Describe a faiss HNSW index whose link `slots` and SQ8 `codes` are held outside it."""
+        storage = storage_fields(frame.storage)
+        assert storage is not None
+        fields = link_fields(frame, metric) | storage | {"links": address_of(slots), "rows": address_of(codes)}
+        bound = {"norm_max": 1.0 if metric is Metric.COSINE else math.inf}
+        return cls(fields | _scoring_by_rows(fields) | bound, (frame, slots, codes))
+
+    @classmethod
     def of_codes(
         cls, codes: np.ndarray, middle: float, step: float, vectors: Vectors, metric: Metric, norm_max: float
     ) -> KernelGraph:

@@ -98,16 +98,16 @@ def threads_set(threads: int) -> Iterator[None]:
 
 def fill_graph(index: FaissGraph, vectors: Floats | Bytes) -> None:
     """Add all vectors to an empty faiss graph, as one step of a build."""
-    run_build_step(partial(index.add, vectors), vectors)
+    run_build_step(partial(index.add, vectors), vectors.nbytes)
 
 
-def run_build_step[T](step: Callable[[], T], vectors: Floats | Bytes) -> T:
-    """Run a step of a build over `vectors`. The step must release the GIL, and use at most `thread_limit()` threads.
+def run_build_step[T](step: Callable[[], T], vector_bytes: int) -> T:
+    """Run a step of a build over `vector_bytes`. It must release the GIL, and use at most `thread_limit()` threads.
 
     The threads and the priority of a large build are chosen again for each step, so it adapts when searches begin.
     """
     stop_if_abandoned()
-    if vectors.nbytes < LONG_BYTES:
+    if vector_bytes < LONG_BYTES:
         return step()
     threads = LONG_WORK.limit_threads(thread_limit())
     yields = is_low_priority()

@@ -22,6 +22,7 @@ import numpy.typing as npt
 from elanus.base.cache_miss import FileBlocks
 from elanus.base.errors import InvariantError
 from elanus.base.runtime.interfaces import ReadFile
+from elanus.index.gpu.job import Linker
 from elanus.index.parameters import Parameter, Setting
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -172,6 +173,8 @@ class ResolvedIndex(msgspec.Struct, frozen=True):
     walk_effort: float = 1.0
     ef_factor: int = 1
     """For the fields of these names in a graph's `Trailer`."""
+    linker: Linker | None = None
+    """The device on which an HNSW build links SQ8 codes. It reuses no links, so `base` must then be None."""
     may_copy_vectors: bool = True
     """If not, the build of a graph that cannot be linked on SQ8 codes raises `VectorCopyNeededError`."""
 

@@ -145,6 +145,13 @@ class System(ABC):
         """Return a second view of a mapped file's range, without read-ahead, or None if there can be none."""
         return None
 
+    def create_shared_memory(self, size_bytes: int) -> tuple[mmap.mmap, str]:
+        """Return zeroed memory, and the path by which a child can map it while it lives. It needs no file system.
+
+        Raises OSError.
+        """
+        raise OSError("sharing memory with a subprocess needs Linux")
+
     # --- locks ------------------------------------------------------------------------------------------------------
     @abstractmethod
     def lock(self, descriptor: int, *, wait: bool, shared: bool = False) -> None:

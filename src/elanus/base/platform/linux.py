@@ -13,7 +13,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import Final, cast
@@ -26,6 +26,7 @@ assert sys.platform == "linux"
 
 _SYNC_FILE_RANGE_WRITE: Final = 2
 """The `sync_file_range(2)` flag that starts writeback without waiting."""
+_MFD_CLOEXEC: Final = 1
 _MREMAP_MAYMOVE: Final = 1
 _PR_SET_PDEATHSIG: Final = 1
 _M_TRIM_THRESHOLD: Final = -1
@@ -130,6 +131,18 @@ class Linux(Posix):
         states = (ctypes.c_char * ((offset + length + mmap.PAGESIZE - 1) // mmap.PAGESIZE))()
         libc().mincore(address - offset, length + offset, states)  # If it fails, the pages count as not cached.
         return bytes(states)
+
+    def create_shared_memory(self, size_bytes: int) -> tuple[mmap.mmap, str]:
+        """It is a memfd. A Python that was built for an old libc lacks `os.memfd_create`."""
+        descriptor = libc().memfd_create(b"elanus", _MFD_CLOEXEC)
+        if descriptor == -1:
+            raise OSError("the system refuses to create a memfd")
+        with ExitStack() as closing:
+            closing.callback(os.close, descriptor)
+            os.ftruncate(descriptor, size_bytes)
+            memory = mmap.mmap(descriptor, size_bytes)
+            weakref.finalize(memory, closing.pop_all().close)
+        return memory, f"/proc/{os.getpid()}/fd/{descriptor}"
 
     def map_again_for_random_reads(self, address: int, length: int) -> memoryview | None:
         """`mremap(2)` of no bytes duplicates a shared mapping, and fails for any other memory."""

@@ -23,6 +23,7 @@ class BlockingRpcSubprocess:
         self._code = code
         self._lock = threading.Lock()
         self._started: Future[Popen[bytes]] | None = None
+        self._process: Popen[bytes] | None = None
 
     def start(self) -> Future[Popen[bytes]]:
         """Start the subprocess unless it runs. The result is ready once it has answered an empty message."""
@@ -45,9 +46,20 @@ class BlockingRpcSubprocess:
         with self._lock:
             return unwrap_response(self._name, self._exchange(process, message))
 
+    def stop(self) -> None:
+        """Kill the subprocess, if it runs. That fails a call in flight, and the next one starts another."""
+        process, self._started = self._process, None
+        if process is not None:
+            process.kill()
+
+    def measure_memory(self) -> int:
+        """Return the subprocess's anonymous memory in bytes; 0 unless it runs."""
+        process = self._process
+        return 0 if process is None or self._started is None else SYSTEM.anonymous_bytes(process.pid)
+
     def _launch(self, started: Future[Popen[bytes]]) -> None:
         try:
-            process = SYSTEM.start_python(self._code, stdin=PIPE, stdout=PIPE)
+            process = self._process = SYSTEM.start_python(self._code, stdin=PIPE, stdout=PIPE)
             COUNTED_CHILDREN.add(process.pid)
             self._exchange(process, b"")
         except Exception as error:  # The waiting callers raise it.

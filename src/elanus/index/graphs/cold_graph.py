@@ -15,6 +15,7 @@ import numpy as np
 
 from elanus.base.cache_miss import FileBlocks
 from elanus.base.limits import MIB
+from elanus.index.build_column import BuildColumn
 from elanus.index.contract import Bytes, Floats, ResolvedIndex, VectorIndex
 from elanus.index.file import ALIGNMENT, append_array, read_array, read_trailer
 from elanus.index.graphs.hnsw import HnswIndex
@@ -22,7 +23,7 @@ from elanus.index.graphs.walk_codes import COLD_CODES, WALK_CODES, find_walked_r
 from elanus.index.profiling import UNVERIFIED_INDEX
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.scan.interim import InterimIndex, build_codes
-from elanus.index.scan.two_bit import RANGES, StoredCodes, TwoBitCodes
+from elanus.index.scan.two_bit import RANGES, PassedCodes, StoredCodes, TwoBitCodes, can_be_coarse
 from elanus.index.vectors import Vectors
 
 VECTOR_BYTES_MIN: Final = 8 * MIB
@@ -44,6 +45,13 @@ def build_cold_codes(resolved: ResolvedIndex, vectors: Any) -> TwoBitCodes | Non
     if vectors.dtype != np.float32 or vectors.nbytes < VECTOR_BYTES_MIN:
         return None
     return build_codes(Vectors(np.asarray(vectors)), resolved.metric)
+
+
+def start_cold_codes(column: BuildColumn) -> PassedCodes | None:
+    """Like `build_cold_codes`, for a column graph, whose second pass fills the codes."""
+    if column.float_bytes < VECTOR_BYTES_MIN or not can_be_coarse(column.stored, column.metric):
+        return None
+    return PassedCodes(column.stored, column.metric)
 
 
 def append_codes(file: Sequence[memoryview], codes: TwoBitCodes) -> Sequence[memoryview]:

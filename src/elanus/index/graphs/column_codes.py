@@ -26,13 +26,12 @@ from elanus.index.contract import BestRows, Bytes, Floats, Rows
 from elanus.index.duplicates import Hashes, find_originals_by_hash, hash_codes, hash_rows
 from elanus.index.graphs import walk_codes
 from elanus.index.graphs.checked_rows import Checksums, checksum_hashes
-from elanus.index.graphs.cold_graph import VECTOR_BYTES_MIN
+from elanus.index.graphs.cold_graph import start_cold_codes
 from elanus.index.graphs.sq8_fitness import has_crowded_code, sq8_range_ranks_well
 from elanus.index.graphs.walk_codes import WalkCodes
 from elanus.index.native.builder import Shift
 from elanus.index.scan.faiss_kernels import FaissGraph
 from elanus.index.scan.nearest_rows import NearestRows
-from elanus.index.scan.two_bit import PassedCodes, can_be_coarse
 from elanus.index.vectors import normalize, squared_norms
 from elanus.model.types import Metric
 
@@ -103,7 +102,7 @@ def encode_column(
     near = survey.near_anchors
     distances = 2 - 2 * near.scores if column.is_normalized else near.scores
     queries = derive_queries(survey.anchors, distances, column.metric)
-    cold = _start_cold_codes(column)
+    cold = start_cold_codes(column)
     walked = _start_walk_codes(column) if has_kernel else None
     known_count = 0 if column.metric is Metric.IP else len(near.rows)  # Pass one has found their neighbours.
     nearest = NearestRows(queries[known_count:], TRUE_NEIGHBOURS, column.ranking)
@@ -145,12 +144,6 @@ def _prepare_block(column: BuildColumn, block: Floats, squares: Floats) -> tuple
     if column.is_normalized:
         return normalize(block, squares=squares), np.ones_like(squares)
     return block, squares
-
-
-def _start_cold_codes(column: BuildColumn) -> PassedCodes | None:
-    if column.float_bytes < VECTOR_BYTES_MIN or not can_be_coarse(column.stored, column.metric):
-        return None
-    return PassedCodes(column.stored, column.metric)
 
 
 def _start_walk_codes(column: BuildColumn) -> WalkCodes | None:

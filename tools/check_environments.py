@@ -21,7 +21,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-NOT_FEATURES = ("bench", "dev", "korean")
+NOT_FEATURES = ("gpu", "bench", "dev", "korean")
 """Extras that are left out. The Korean dictionary cannot be installed beside the Japanese one."""
 EXAMPLES = sorted((ROOT / "examples" / "integrations").glob("*.py"))
 EXAMPLE_OUTPUT = "Owls hunt at night"

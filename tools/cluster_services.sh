@@ -36,3 +36,12 @@ if ! command -v minio >/dev/null 2>&1 && [ ! -x .services/minio/bin/minio ]; the
         echo "the tests of MinIO need: minio, on PATH or in .services/minio/bin" >&2
     fi
 fi
+
+# PyTorch without CUDA's libraries, for the tests of `index.device`.
+if [ ! -d .services/torch ] && command -v micromamba >/dev/null 2>&1; then
+    version=$(cat .python-version)
+    micromamba create --yes --quiet --prefix .services/torch --channel conda-forge "python=$version" pytorch-cpu >/dev/null
+    # Under another Python, PyTorch finds its libraries only in its own directory.
+    rm -r ".services/torch/lib/python$version/site-packages/torch/lib"
+    ln -s ../../.. ".services/torch/lib/python$version/site-packages/torch/lib"
+fi

@@ -55,7 +55,7 @@ def time_build(rows: Floats, device: BuildDevice | None) -> tuple[float, float, 
     start_s = time.perf_counter()
     with mock.patch.object(column_graph, "link_rows", link_and_time):
         built = build_for_segment(replace(INDEX, linker=lease), rows, available_cores())
-    if lease and not lease.has_linked:
+    if lease and not lease.linked_on:
         raise SystemExit(f"the device did not link the graph: {lease.failure}")
     return time.perf_counter() - start_s, linking_s, built
 

@@ -147,7 +147,7 @@ def check_server(uri: str, files: Files, on_request: bool, dense: tuple[str, ...
 
 def test_every_index_type_is_planted() -> None:
     planted = {kind.upper() for kinds in (*DENSE, SCALAR, OTHER, (WORDS,)) for kind in kinds}
-    assert planted == INDEX_TYPES.keys()
+    assert planted == INDEX_TYPES.keys() - {"GPU_CAGRA"}  # It needs a GPU, and its files are those of HNSW.
 
 
 @pytest.mark.extended

@@ -57,16 +57,10 @@ BINARY = vector(DataType.BINARY_VECTOR)
         ({"index_type": "AUTOINDEX", "M": "4"}, vector(), "only metric type can be passed when use AutoIndex"),
         ({"index_type": "AISAQ", "metric_type": "L2"}, vector(), "index type AISAQ is not served yet"),
         (
-            {"index_type": "GPU_CAGRA", "metric_type": "L2"},
-            vector(),
-            "invalid parameter[expected=valid index][actual=invalid index type: GPU_CAGRA]: "
-            "it needs a GPU, and this server uses none",
-        ),
-        (
             {"index_type": "GPU_IVF_PQ", "metric_type": "L2"},
             vector(DataType.INT8_VECTOR),
             "invalid parameter[expected=valid index][actual=invalid index type: GPU_IVF_PQ]: "
-            "it needs a GPU, and this server uses none",
+            "searches run on the CPU; use IVF_PQ",
         ),
         ({"index_type": "IVF_PQ", "metric_type": "L2"}, vector(), "param 'm' not exist in json"),
         (

@@ -37,10 +37,11 @@ from elanus.index.extensions import find_extension
 from elanus.index.faiss_factory import FaissFactoryIndex
 from elanus.index.file import read_trailer, split_nested, verify_trailer
 from elanus.index.framing import FramedIndexType, strip_frame
+from elanus.index.graphs.cagra import ITOPK_SIZE, GpuCagra
 from elanus.index.graphs.cold_graph import ColdGraph
 from elanus.index.graphs.column_graph import COLUMN_GRAPH_TYPES, COLUMN_GRAPH_VERSION
 from elanus.index.graphs.diskann import DiskAnn
-from elanus.index.graphs.hnsw import Hnsw
+from elanus.index.graphs.hnsw import EF, Hnsw
 from elanus.index.graphs.hnsw_quantized import HnswPq, HnswPrq, HnswSq
 from elanus.index.inverted_file.ivf import IvfType
 from elanus.index.inverted_file.ivf_binary import BinIvfFlat
@@ -103,6 +104,7 @@ _FILE_TYPES: Final[tuple[FileIndexType, ...]] = (
 _OTHER_TYPES: Final[tuple[IndexType, ...]] = (
     Auto(),
     FaissFactoryIndex(),
+    GpuCagra(),
     Flat(),
     BinFlat(),
     *SCALAR_TYPES,
@@ -117,7 +119,8 @@ _POSTINGS_TYPES: Final = (SparseInverted.name, SparseWand.name, WORDS)
 
 UNSUPPORTED_INDEX_TYPES: Final[Mapping[str, frozenset[DataType]]] = {"AISAQ": FLOAT_TYPES}
 """Unsupported index types, with the field types that each would accept."""
-GPU_TYPES: Final = frozenset({"GPU_BRUTE_FORCE", "GPU_IVF_FLAT", "GPU_IVF_PQ", "GPU_CAGRA"})
+GPU_TYPES: Final = {"GPU_BRUTE_FORCE": Flat.name, "GPU_IVF_FLAT": IvfFlat.name, "GPU_IVF_PQ": IvfPq.name}
+"""The index types that search on a GPU, which are refused, and their counterparts."""
 
 _METRICS_OF: Final = {
     DataType.BINARY_VECTOR: BINARY_METRICS,
@@ -137,7 +140,7 @@ def find_index_type(name: str) -> IndexType:
     if upper in GPU_TYPES:
         raise IndexTypeNotServedError(
             f"invalid parameter[expected=valid index][actual=invalid index type: {name}]: "
-            "it needs a GPU, and this server uses none"
+            f"searches run on the CPU; use {GPU_TYPES[upper]}"
         )
     built_in = INDEX_TYPES.get(_ALIASES.get(upper, upper))
     if built_in is not None:
@@ -211,6 +214,8 @@ def validate_search(
     checked: dict[str, object] = {
         parameter.name: parameter.check(params[parameter.name]) for parameter in declared if parameter.name in params
     }
+    if isinstance(kind, GpuCagra) and ITOPK_SIZE.name in checked:
+        checked.setdefault(EF.name, checked[ITOPK_SIZE.name])
     if metric.compares_lists and params.get(TARGET_RECALL) is None:
         with suppress(KeyError, SearchParameterError):  # Earlier releases accepted any value, also beside a target.
             checked[RETRIEVAL_ANN_RATIO.name] = RETRIEVAL_ANN_RATIO.check(params[RETRIEVAL_ANN_RATIO.name])

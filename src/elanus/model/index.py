@@ -17,6 +17,8 @@ import msgspec
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.schema import FieldSchema
 
+GPU_CAGRA: Final = "GPU_CAGRA"
+"""The one index type for a GPU that is served."""
 JSON_PATH: Final = "json_path"
 CAST_FUNCTION: Final = "json_cast_function"
 MMAP: Final = "mmap.enabled"

@@ -16,6 +16,8 @@ class JobKind(StrEnum):
     ERASURE = "erasure"
     COMPACTION = "manual_compaction"
     JOIN = "join"
+    INDEX = "index"
+    """The build of one segment's index, which is listed only if it runs on a GPU."""
 
 
 class JobState(StrEnum):

@@ -71,6 +71,8 @@ class IndexFile(msgspec.Struct, frozen=True, omit_defaults=True):
     """The size of the codes that a graph walks only when the node's files exceed its memory."""
     walked_bytes: int = 0
     """If a graph leaves its vectors to the column, the size of the links and codes that it then reads."""
+    device: str = ""
+    """The GPU that linked the graph, if one did."""
 
     @property
     def searched_bytes(self) -> int:

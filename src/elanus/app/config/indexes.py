@@ -20,6 +20,14 @@ class IndexSettings(Section, frozen=True, kw_only=True):
             description="Threads per index build, and the cores that background tasks share; 0 uses every core.",
         ),
     ] = 0
+    device: Annotated[
+        str,
+        Meta(
+            pattern=r"^(cpu|cuda(:\d{1,3})?|torch-cpu)$",
+            description="Where a data node links HNSW graphs: `cpu`, or a GPU, as `cuda` or `cuda:1`, which needs the "
+            "extra `gpu`. `torch-cpu` runs the GPU's code on the CPU, for tests.",
+        ),
+    ] = "cpu"
     spared_cores: Annotated[
         int,
         Meta(
@@ -45,3 +53,8 @@ class IndexSettings(Section, frozen=True, kw_only=True):
             "neighbour.",
         ),
     ] = 0.0
+
+    @property
+    def gpu(self) -> str:
+        """The name of the PyTorch device, or an empty string."""
+        return "" if self.device == "cpu" else self.device

@@ -99,7 +99,10 @@ class ClusterProcess:
             context = roles.context
             await resolve_channel_count(context.meta, context.settings.log.pchannel_count, is_cluster=True)
         process.node_id = await allocate_node_id(process._context.runtime, process._context.meta)
-        process.address = await transport.serve({**process._offered(), ProcessMonitoring: roles.monitor})
+        offered = process._offered()
+        if process.data is not None:
+            await process.data.start()
+        process.address = await transport.serve({**offered, ProcessMonitoring: roles.monitor})
         await process._announce()
         if process.proxy is not None:
             roles.start_policy_refresh(process.proxy, process.node_id)
@@ -220,6 +223,7 @@ class ClusterProcess:
             capacity=0 if self.query is None else resources.capacity_bytes,
             cores=resources.cores,
             memory_bytes=resources.memory_bytes,
+            device="" if self.data is None else resources.device,
             controls_access=self._context.settings.access.enabled,
             labels=self._labels,
             port_group=self._port_group,

@@ -42,6 +42,7 @@ from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.scrubber import ScrubLimits
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
 from elanus.nodes.crash_journal import CrashJournal
+from elanus.nodes.data.device import BuildDevice
 from elanus.nodes.data.journaled import JournaledDataNode
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Query, Streaming
@@ -106,7 +107,9 @@ class ProcessContext:
         cached_bytes = self.objects.lent_bytes_max if isinstance(self.objects, PinningStore) else 0
         limits = (cached_bytes, self.settings.memory.limit_bytes(), self.settings.segment.loaded_bytes_max)
         capacity_bytes = min(filter(None, limits), default=0)
-        return NodeResources(self.building_threads, self.runtime.memory.limit_bytes, capacity_bytes)
+        return NodeResources(
+            self.building_threads, self.runtime.memory.limit_bytes, capacity_bytes, self.settings.index.gpu
+        )
 
 
 class RoleBoundary(Protocol):
@@ -272,6 +275,10 @@ class Roles:
         )
         self.monitor.built_rows = node.built_rows
         self.monitor.warners.append(node.warn_of_memory)
+        if name := context.settings.index.gpu:
+            node.device = BuildDevice(context.runtime, context.events, name, context.building_threads)
+            self.monitor.device_builds = node.device.list_builds
+            self.monitor.warners.append(node.device.list_warnings)
         return node
 
     def journaled(self, node: DataNode) -> Data:

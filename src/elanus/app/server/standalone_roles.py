@@ -50,6 +50,7 @@ class StandaloneRoles:
     async def start(self) -> SoleLeadership:
         """Recover, and return once everything is served. Call `leave` on the result before closing the roles."""
         roles, workers = self.roles, self.read_workers
+        await roles.data.start()
         leadership = await self._factory.elect_sole_coordinator(NODE_ID, roles.coordinator)
         self._factory.start_policy_refresh(roles.proxy, NODE_ID)
         if workers is not None and self._transport is not None:

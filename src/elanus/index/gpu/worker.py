@@ -5,6 +5,7 @@ It works in steps, so it notices within one that its server has ended.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final
@@ -13,6 +14,7 @@ import msgspec
 import numpy as np
 import torch
 
+from elanus.base.jit import cache_directory
 from elanus.base.process.subprocess_rpc import serve_requests
 from elanus.index.gpu.job import TORCH_CPU, Continue, Describe, LinkTask, Measure, Request, Start
 from elanus.index.gpu.linking import link_graph, measure_speed
@@ -80,4 +82,6 @@ def _open_task(request: Start) -> LinkTask:
 
 
 def main() -> None:
+    if directory := cache_directory():  # Triton's own default needs a home directory.
+        os.environ.setdefault("TRITON_CACHE_DIR", os.path.join(directory, "triton"))
     serve_requests(Worker().respond)

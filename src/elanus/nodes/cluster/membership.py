@@ -62,11 +62,15 @@ class ChangeNotifier:
 
 
 class NodeResources(NamedTuple):
-    """A node's `cores` for background tasks, its memory budget, and its room for loaded segments. 0: no known limit."""
+    """A node's `cores` for background tasks, its memory budget, and its room for loaded segments. 0: no known limit.
+
+    `device` is a data node's GPU, or empty.
+    """
 
     cores: int = 1
     memory_bytes: int = 0
     capacity_bytes: int = 0
+    device: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +99,11 @@ class Peers:
         record = self.records.get(node_id)
         if record is None:
             return self.local_resources
-        return NodeResources(max(1, record.cores), record.memory_bytes, record.capacity)
+        return NodeResources(max(1, record.cores), record.memory_bytes, record.capacity, record.device)
+
+    def list_device_nodes(self) -> list[int]:
+        """Return the ids of the data nodes that have a GPU."""
+        return [node_id for node_id in self.data if self.resources(node_id).device]
 
     def non_draining(self, nodes: Mapping[int, object]) -> list[int]:
         """Return the sorted ids of the nodes that are not draining."""

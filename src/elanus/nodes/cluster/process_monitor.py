@@ -15,7 +15,7 @@ from elanus.functions.providers.local import LocalModels
 from elanus.model.fitness import Verdict
 from elanus.model.recall import IndexRecall
 from elanus.model.status import MemoryUse, MethodCounts, SettingValue, SlowQuery, StatusWarning
-from elanus.nodes.protocols.monitoring import ProcessReport
+from elanus.nodes.protocols.monitoring import DeviceBuild, ProcessReport
 
 SLOW_QUERIES_MAX: Final = 200
 """The slow queries that one process retains."""
@@ -43,6 +43,7 @@ class ProcessMonitor:
         self.settings = settings
         self.built_rows: Callable[[], dict[int, int]] = dict
         """The progress of the data node's builds, if the process has one."""
+        self.device_builds: Callable[[], tuple[DeviceBuild, ...]] = tuple
         self.warners: list[Callable[[], list[StatusWarning]]] = []
         """What the process's roles have to warn of."""
         self.recall: Callable[[], tuple[IndexRecall, ...]] = tuple
@@ -77,6 +78,7 @@ class ProcessMonitor:
             ),
             requests=self.requests(),
             built_rows=self.built_rows(),
+            device_builds=self.device_builds(),
             verdicts=self.verdicts(),
             misread_models=() if self.local_models is None else self.local_models.list_misread(),
         )

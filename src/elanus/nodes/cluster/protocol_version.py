@@ -44,6 +44,8 @@ SCOPES_DELETES: Final = 10
 """From this version, every node obeys `ShardRead.with_repeated_keys` and `ShardWrite.delete_partition_ids`."""
 REPORTS_BOOSTS: Final = 10
 """From this version, every node obeys `VectorQuery.reported_boosts`."""
+KNOWS_GPU_CAGRA: Final = 10
+"""From this version, every node resolves the index type GPU_CAGRA."""
 CHECKS_PRINCIPALS: Final = 10
 """From this version, naming another principal needs `ActAsPrincipal`, and a custom privilege group may contain it."""
 

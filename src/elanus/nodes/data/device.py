@@ -15,7 +15,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.errors import UnavailableError
+from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import GIB, MIB
 from elanus.base.platform import SYSTEM
 from elanus.base.process.blocking_rpc import BlockingRpcSubprocess
@@ -25,9 +25,17 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.runtime.thread_pools import thread_lock
 from elanus.base.telemetry.events import Events
+from elanus.index.contract import ResolvedIndex
 from elanus.index.gpu.job import DEGREE_MAX, TORCH_CPU, Continue, Describe, LinkTask, Measure, Request, Start
+from elanus.index.graphs.graph_reuse import REMOVED_SHARE_MAX
+from elanus.index.graphs.hnsw import EF_CONSTRUCTION, Hnsw, M
+from elanus.index.native.graph import KERNEL_ROWS_MIN
 from elanus.index.progress import BuildProgress, report_progress, stop_if_abandoned
+from elanus.model.schema import FieldSchema
 from elanus.model.status import StatusWarning
+from elanus.nodes.protocols.contracts import BuildTask
+from elanus.nodes.protocols.monitoring import DeviceBuild
+from elanus.nodes.task_cost import widened_bytes
 
 WATCH_S: Final = 0.5
 IDLE_S_MAX: Final = 60.0
@@ -48,8 +56,11 @@ DEVICE_ROW_PRODUCTS: Final = 5e8
 _WORKER: Final = "from elanus.index.gpu.worker import main; main()"
 
 
-class DeviceMissingError(UnavailableError):
+class DeviceMissingError(ElanusError):
     """The device that the settings name cannot be used at all."""
+
+    code = 1100
+    action = Action.FIX_REQUEST
 
 
 class GraphSize(NamedTuple):
@@ -60,6 +71,22 @@ class GraphSize(NamedTuple):
     dimension: int
     degree: int
     ef_construction: int
+
+    @classmethod
+    def of(cls, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex) -> GraphSize | None:
+        """Return the size of a task's graph, or None unless it is an HNSW graph of float vectors for the kernel."""
+        value_count = widened_bytes(task.entry, field) // np.dtype(np.float32).itemsize
+        if not resolved.index_type.startswith(Hnsw.name) or value_count <= KERNEL_ROWS_MIN * field.dimension:
+            return None
+        indexed = [
+            one for one in task.inputs if any(index.index_id == task.definition.index_id for index in one.indexes)
+        ]
+        reusable = [one for one in indexed if one.deleted_total < REMOVED_SHARE_MAX * one.row_count]
+        reused_rows = max((one.row_count - one.deleted_total for one in reusable), default=0)
+        vector_count = value_count // field.dimension
+        reused_count = vector_count * min(reused_rows, task.entry.row_count) // task.entry.row_count
+        params = resolved.params
+        return cls(vector_count, reused_count, field.dimension, int(params[M.name]), int(params[EF_CONSTRUCTION.name]))
 
     def estimate_kernel_s(self, threads: int) -> float:
         row_s = (KERNEL_ROW_S + KERNEL_VALUE_S * self.dimension) * self.ef_construction / KERNEL_EF
@@ -88,6 +115,7 @@ class BuildDevice:
         self._held_bytes = 0
         """0 while the subprocess does not run."""
         self._lease_count = 0
+        self._builds: dict[BuildProgress, BuildTask] = {}
         self._wanted_s = runtime.clock.monotonic_s()
         self._turn = thread_lock()
         self._step: tuple[BuildProgress | None, float] | None = None
@@ -121,6 +149,20 @@ class BuildDevice:
                 self._note_failure(error.message)
         self._events.info("device.ready", device=self.name, model=self.model)
 
+    def list_builds(self) -> tuple[DeviceBuild, ...]:
+        """Return the running builds that have a lease."""
+        return tuple(
+            DeviceBuild(
+                collection_id=task.collection_id,
+                segment_id=task.entry.segment_id,
+                index_name=task.definition.name,
+                row_count=task.entry.row_count,
+                device=self.name,
+                progress=progress.share(),
+            )
+            for progress, task in self._builds.items()
+        )
+
     def list_warnings(self) -> list[StatusWarning]:
         """Return a warning while builds fall back to the CPU."""
         if not self._fallback:
@@ -130,19 +172,27 @@ class BuildDevice:
         return [StatusWarning(kind="device_unused", message=message, advice=advice)]
 
     @contextmanager
-    def lease(self, size: GraphSize, progress: BuildProgress) -> Iterator[DeviceLease | None]:
+    def lease(
+        self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex, progress: BuildProgress
+    ) -> Iterator[DeviceLease | None]:
         """Yield the linker for a build whose memory is reserved, or None if it is to link on the CPU."""
-        if not self._is_faster(size) or not self._has_room():
+        size = GraphSize.of(task, field, resolved)
+        walks_vectors = resolved.may_copy_vectors  # An earlier attempt has found that SQ8 codes do not suit them.
+        if size is None or walks_vectors or not self._is_faster(size) or not self._has_room():
             yield None
             return
         lease = DeviceLease(self, progress)
         if not self._held_bytes:
             self._process.start()  # It starts while the build reads its vectors.
-        with self._keeping_process():
-            yield lease
+        self._builds[progress] = task
+        try:
+            with self._keeping_process():
+                yield lease
+        finally:
+            del self._builds[progress]
         if lease.failure:
             self._note_failure(lease.failure)
-        elif lease.has_linked:
+        elif lease.linked_on:
             self._fallback, self._pause_s = "", 0.0
 
     def link(self, request: Start, progress: BuildProgress) -> None:
@@ -235,7 +285,8 @@ class DeviceLease:
         self._progress = progress
         self._paths: dict[int, str] = {}
         """Those of the shared arrays, by address."""
-        self.has_linked = False
+        self.linked_on = ""
+        """The device's name, once it has linked the graph."""
         self.failure = ""
 
     def allocate[T: np.generic](self, dtype: type[T], count: int) -> npt.NDArray[T]:
@@ -262,5 +313,5 @@ class DeviceLease:
         except CompanionError as error:
             self.failure = error.message
         stop_if_abandoned()
-        self.has_linked = not self.failure
-        return self.has_linked
+        self.linked_on = "" if self.failure else self._device.name
+        return not self.failure

@@ -28,6 +28,17 @@ from elanus.model.status import (
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
 
 
+class DeviceBuild(msgspec.Struct, frozen=True, kw_only=True):
+    """A running build that links its graph on the GPU `device`. `progress` is 0 to 1."""
+
+    collection_id: int
+    segment_id: int
+    index_name: str
+    row_count: int
+    device: str
+    progress: float
+
+
 class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
     """What a process knows about itself. `mode` is `standalone`, `embedded` or `cluster`.
 
@@ -41,6 +52,7 @@ class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[StatusWarning, ...] = ()
     requests: dict[str, MethodCounts] = {}
     built_rows: dict[int, int] = {}
+    device_builds: tuple[DeviceBuild, ...] = ()
     misread_models: tuple[tuple[str, str, str], ...] = ()
     now_ms: int = 0
     verdicts: tuple[Verdict, ...] = ()

@@ -28,7 +28,7 @@ class CancelJobBody(b.Body, frozen=True, kw_only=True):
 
 
 class ListedJob(StatusValue, frozen=True, kw_only=True):
-    """A job of the kind `import`, `restore`, `export`, `erasure`, `manual_compaction` or `join`.
+    """A job of the kind `import`, `restore`, `export`, `erasure`, `manual_compaction`, `join` or, on a GPU, `index`.
 
     `progress` is 0 to 1. `state` is `running`, `retrying`, `held`, `completed`, `failed` or `cancelled`. `error` is why
     it has failed, or else its last error.

@@ -54,7 +54,7 @@ from elanus.model.schema_limits import HIGHEST_LIMITS
 from elanus.nodes.cluster.protocol_version import REPLACES_KEYS
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
-from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
+from elanus.nodes.coordinator.api.indexes import IndexService, check_device, is_same_index
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.api.row_policies import RowPolicies, check_policy_fields, with_protection
@@ -315,6 +315,7 @@ class CollectionDdl(Service):
             if isinstance(change, AddFunctionField | AddIndexedField):
                 index = index_of(schema, change, (await self.leader.ids.allocate(1)).first)
                 is_same_index(record, index)  # raises if another index has this name
+                check_device(self.leader, index)
             await self._alter_schema(record, schema, index)
 
     async def _alter_schema(

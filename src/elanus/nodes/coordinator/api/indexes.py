@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-from typing import Final
-
 import msgspec
 
-from elanus.base.errors import ElanusError
 from elanus.index.registry import check_index_properties, plugin_fault
 from elanus.meta.records import Collection
 from elanus.model.errors import (
@@ -15,8 +11,9 @@ from elanus.model.errors import (
     IndexNotFoundError,
     NoIndexError,
     RequestError,
+    UnsupportedError,
 )
-from elanus.model.index import NESTED, IndexDefinition, unflatten_params
+from elanus.model.index import GPU_CAGRA, NESTED, IndexDefinition, unflatten_params
 from elanus.model.properties import Level, list_keys
 from elanus.model.requests import (
     AlterPropertiesRequest,
@@ -26,15 +23,13 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import FieldSchema
 from elanus.model.types import IndexStatus
+from elanus.nodes.cluster.protocol_version import KNOWS_GPU_CAGRA
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.jobs.backfills import pending_rows
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.alter import alter_properties
-from elanus.nodes.coordinator.status.collections import pending_after
-from elanus.nodes.protocols.monitoring import ProcessMonitoring
-
-PROGRESS_CALL_S_MAX: Final = 0.5
-"""The running builds of a data node that takes longer to answer count as not begun."""
+from elanus.nodes.coordinator.status.builds import request_reports
+from elanus.nodes.coordinator.status.collections import pending_after, summed_built_rows
 
 
 class IndexService(Service):
@@ -53,6 +48,7 @@ class IndexService(Service):
             if is_same_index(record, definition):
                 await self.leader.confirm()
                 return
+            check_device(leader, definition)
             definition = msgspec.structs.replace(definition, index_id=(await leader.ids.allocate(1)).first)
             await self.ddl.replace(
                 record.collection_id,
@@ -101,6 +97,18 @@ class IndexService(Service):
             for index in record.indexes
         )
         await self.ddl.replace(record.collection_id, indexes=indexes)
+
+
+def check_device(leader: Leader, index: IndexDefinition) -> None:
+    """Refuse a new index for a GPU, unless a data node has one and every node knows the type."""
+    if index.index_type != GPU_CAGRA:
+        return
+    if not leader.peers.list_device_nodes():
+        raise UnsupportedError(
+            f"invalid parameter[expected=valid index][actual=invalid index type: {GPU_CAGRA}]: "
+            "it needs a GPU, and this server uses none; use HNSW, or set index.device=cuda on a data node"
+        )
+    leader.context.protocol.require(KNOWS_GPU_CAGRA, f"the index type {GPU_CAGRA}")
 
 
 def index_name(record: Collection, field: FieldSchema) -> str:
@@ -162,7 +170,9 @@ async def index_reply(leader: Leader, record: Collection, index: IndexDefinition
                 pending += entry.row_count
                 reason = reason or leader.background.build_failure(entry.segment_id, index.index_id)
     if pending and leader.background.works_on(record.collection_id):
-        pending = pending_after(pending, await _built_rows(leader, index))
+        pending = pending_after(
+            pending, summed_built_rows(await request_reports(leader, leader.peers.data))[index.index_id]
+        )
     if unfilled and (failure := leader.background.backfills.failure(record)) and failure.is_lasting:
         reason = reason or f"the backfill of field {index.field_name} failed: {failure.reason}"
     pending += unfilled
@@ -177,17 +187,3 @@ async def index_reply(leader: Leader, record: Collection, index: IndexDefinition
         state=IndexStatus.FAILED if reason else IndexStatus.IN_PROGRESS if pending else IndexStatus.FINISHED,
         fail_reason=reason,
     )
-
-
-async def _built_rows(leader: Leader, index: IndexDefinition) -> int:
-    """Return about how many rows the running builds of an index have indexed."""
-
-    async def request(monitor: ProcessMonitoring) -> int:
-        try:
-            report = await leader.tasks.timeout(PROGRESS_CALL_S_MAX, monitor.process_report())
-        except ElanusError, TimeoutError:
-            return 0
-        return report.built_rows.get(index.index_id, 0)
-
-    peers = leader.peers
-    return sum(await asyncio.gather(*(request(peers.monitors[one]) for one in peers.data if one in peers.monitors)))

@@ -26,7 +26,7 @@ from elanus.model.name_changes import NameChanges
 from elanus.model.segment import FileRef
 from elanus.model.snapshots import SnapshotRestore
 from elanus.model.timestamp import physical_ms
-from elanus.nodes.cluster.protocol_version import REPLACES_KEYS
+from elanus.nodes.cluster.protocol_version import KNOWS_GPU_CAGRA, REPLACES_KEYS
 from elanus.nodes.coordinator.backup.store_settings import fitted_replicas, without_denials
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
@@ -199,6 +199,8 @@ def _complete(
     check_size(changed)
     if changed.replaces_keys:
         leader.context.protocol.require(REPLACES_KEYS, "a collection in which an insert replaces rows")
+    if changed.has_gpu_index:
+        leader.context.protocol.require(KNOWS_GPU_CAGRA, "a collection with a GPU_CAGRA index")
     return msgspec.structs.replace(one, collection=changed, load=load)
 
 

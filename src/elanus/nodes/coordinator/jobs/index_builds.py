@@ -183,6 +183,7 @@ class IndexBuilds:
                 segment=entry.segment_id,
                 index_type=file.resolved_type,
                 rows=entry.row_count,
+                device=file.device or "cpu",
             )
         return file
 

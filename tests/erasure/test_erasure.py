@@ -29,7 +29,7 @@ from elanus.objects import paths
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.files import encode_vectors
-from elanus.segment.stacked_vectors import Run, stacked
+from elanus.segment.gathered_rows import Run, gather
 from elanus.testing.client import NAME, TEXT_ID, VECTOR, Client, Row, rows
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World, play
@@ -494,7 +494,7 @@ def test_delete_periods_are_bounded_and_cover_every_delete_closely(seed: int) ->
 )
 def test_a_vector_file_is_not_padded_with_a_purged_row(values: Any) -> None:
     for row_count in (1, 2):
-        column = stacked([Column(values)], [Run(0, row_count)])
+        column = gather([Column(values)], np.arange(row_count), [Run(0, row_count)])
         assert holds_marker(b"".join(encode_vectors(column))) == (row_count == 2)
 
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from elanus.model.columns import Batch, take_across
 from elanus.model.timestamp import TIMESTAMP_MAX
-from elanus.segment import stacked_vectors
+from elanus.segment import gathered_rows
 from elanus.segment.deletes import DeleteLog, concatenate_deletes, decode_deletes, encode_deletes, never_deleted
 from elanus.segment.formats.files import SegmentData, SegmentFiles, encode_segment
 from elanus.segment.growing import GrowingSegment
@@ -190,7 +190,7 @@ RUNS = st.lists(st.tuples(st.integers(0, 20), st.integers(1, 9)), min_size=1, ma
 
 @pytest.mark.extended
 @given(st.lists(KEYS, min_size=1, max_size=4), RUNS, st.sampled_from([1, 2, 1000]))
-def test_zero_copy_rows_are_written_like_copied_ones(
+def test_gathered_rows_are_written_like_copied_ones(
     parts: list[list[int]], wanted: list[tuple[int, int]], run_rows_min: int
 ) -> None:
     columns = [batch_of(numbers, True).columns for numbers in parts]
@@ -198,7 +198,7 @@ def test_zero_copy_rows_are_written_like_copied_ones(
     rows = np.concatenate([np.arange(start % count, min(count, start % count + size)) for start, size in wanted])
     timestamps, schema = np.arange(len(rows), dtype=np.uint64), schema_of(True)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(stacked_vectors, "RUN_ROWS_MIN", run_rows_min)
+        patch.setattr(gathered_rows, "RUN_ROWS_MIN", run_rows_min)
         data = OrderedRows(columns, rows, timestamps, never_deleted(len(rows))).copied()
     copies = {field_id: take_across([part[field_id] for part in columns], rows) for field_id in columns[0]}
     found = encode_segment(data, schema)
@@ -206,9 +206,6 @@ def test_zero_copy_rows_are_written_like_copied_ones(
     assert b"".join(found.vectors[VECTOR.field_id]) == b"".join(expected.vectors[VECTOR.field_id])
     assert _table(found).equals(_table(expected))
     vectors = data.batch.columns[VECTOR.field_id]
-    if isinstance(vectors, stacked_vectors.StackedVectors):
-        written = {pa.py_buffer(part).address for part in found.vectors[VECTOR.field_id]}
-        assert written >= {part.ctypes.data for part in vectors.parts}, "they were copied"
     assert np.array_equal(vectors.take(np.array([0])).values, vectors.values[:1])
     assert np.array_equal(vectors.slice(1, len(rows)).values, vectors.values[1:])
     assert vectors.nbytes == vectors.values.nbytes

@@ -59,6 +59,8 @@ class Thresholds(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """A growing segment gets an interim graph from this size on, if its shard is large (`streaming.linking`)."""
     interim_walk_cost_factor: float = 1.0
     """The factor on the estimated cost of walking an interim graph. With 0, even a tiny one is walked."""
+    gathered_bytes_max: int = 16 * MIB
+    """A new segment's dense vectors up to this size are gathered at once, and more while their file is written."""
     join_time_scale: float = 1.0
     """The factor on the times for which joins wait: after a start, after a failure, and between two checks."""
 

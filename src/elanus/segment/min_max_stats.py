@@ -55,8 +55,9 @@ def vector_regions(batch: Batch, schema: CollectionSchema) -> dict[int, Region]:
 
 
 def _region_of(column: Column) -> Region:
-    values, valid = np.asarray(column.values), column.valid
-    return region_of(Vectors(values if valid is None or valid.all() else values[valid]))
+    if column.valid is not None and not column.valid.all():
+        column = column.take(np.flatnonzero(column.valid))
+    return region_of(Vectors(np.asarray(column.values)))
 
 
 def _range_of(column: Column) -> ValueRange | None:

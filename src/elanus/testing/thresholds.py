@@ -31,6 +31,7 @@ TINY: Final = Thresholds(
     merged_batches=5,
     linked_rows_min=4,
     interim_walk_cost_factor=0.0,
+    gathered_bytes_max=0,
 )
 
 

@@ -88,7 +88,7 @@ class OutputFiller:
         columns, run = dict(data.batch.columns), self._runtime.compute.run_background
         for function, all_sources, staged in self._backfills:
             (field_id,) = function.output_ids
-            column, sources = columns[field_id], all_sources[input_rows]
+            column, sources = await run(_materialize, columns[field_id]), all_sources[input_rows]
             nulls = _nulls(column)
             if staged:
                 rows = np.flatnonzero(nulls & (sources >= 0))
@@ -98,8 +98,13 @@ class OutputFiller:
             rows = np.flatnonzero(is_missing | (sources == _STALE))
             if len(rows):
                 column = await run(put_rows, column, rows, await backfilled(function, columns, rows))
-            columns[field_id] = Column(column.values, column.valid)  # A virtual column would not be written.
+            columns[field_id] = column
         return replace(data, batch=Batch(data.batch.row_count, columns))
+
+
+def _materialize(column: Column) -> Column:
+    """Return an ordinary column: a virtual one would not be written, and a gathered one is copied by each use."""
+    return Column(column.values, column.valid)
 
 
 def _sources(inputs: Sequence[SegmentEntry], field_id: int) -> Rows:

@@ -46,9 +46,9 @@ def new_proxy(runtime: Runtime, coordinator: Coordinator, nodes: Mapping[int, St
 
 def new_data_node(runtime: Runtime, objects: ObjectStore) -> DataNode:
     """Create a data node with one thread, which imports only from `objects`."""
-    return DataNode(runtime, objects, 1, Services(runtime), ImportSources(runtime, objects))
+    return DataNode(runtime, objects, 1, Services(runtime), ImportSources(runtime, objects), flush_bytes=0)
 
 
-def new_task_memory(clock: Clock, budget: MemoryBudget) -> TaskMemory:
+def new_task_memory(clock: Clock, budget: MemoryBudget, flush_bytes: int = 0) -> TaskMemory:
     """Create the memory of a data node that has no join to stop."""
-    return TaskMemory(clock, budget, events=QUIET, on_wait=lambda: None)
+    return TaskMemory(clock, budget, flush_bytes=flush_bytes, events=QUIET, on_wait=lambda: None)

@@ -149,6 +149,19 @@ class SkippedRows(msgspec.Struct, frozen=True):
     keys: tuple[str, ...]
 
 
+class RefusedBuild(msgspec.Struct, frozen=True):
+    """A data node has refused `needed_bytes` of memory to build this index for a segment of `segment_bytes`."""
+
+    index_id: int
+    segment_bytes: int
+    needed_bytes: int
+
+    @property
+    def memory_ratio(self) -> float:
+        """The build's memory per byte of the segment."""
+        return self.needed_bytes / self.segment_bytes
+
+
 def common_fingerprints(parts: Sequence[Mapping[int, str]]) -> dict[int, str]:
     """Return the fingerprints of analyzers, by output field id, that one or more sets of rows all have."""
     return {
@@ -167,7 +180,8 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     - `vectors`: an Arrow IPC file per field id. `texts`: the value files of each TEXT field.
     - `scalar_bytes`: the decoded size of the scalar columns; 0 if not recorded.
     - `clustered_by`: the field by which rows were partitioned across segments; 0 if none.
-    - `bytes_max`: the size limit requested of a compaction, which later merges respect; 0 if none.
+    - `bytes_max`: the size limit requested of a compaction, which later merges respect; 0 if none. Up to 0.9.0, a
+      lack of memory set it too.
     - `unfilled`: function output fields that are not yet backfilled in some rows. `staged`: by field id, the outputs
       that have been computed so far, from the first row on. A null in any other output field is final (`skipped`).
     - `ranges`: min/max statistics by scalar field id, for pruning. A field without them may hold any value.
@@ -218,6 +232,9 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     is_joined: bool = False
     """Whether the segment is beyond the usual size because of a join, not of a client's request. It only makes the
     segment's graphs walk further, so a release that drops the field loses no data."""
+    refused_build: RefusedBuild | None = None
+    """Why these rows were once divided, which limits the size of their merges (`compaction/sizing.py`). A release that
+    drops the field only tries a merge again."""
 
     @property
     def deletable_after(self) -> int:

@@ -485,7 +485,9 @@ def test_tasks_wait_for_memory_and_oversized_ones_are_rejected() -> None:
 def test_a_backlog_of_oversized_tasks_waits_only_once() -> None:
     async def scenario(runtime: Runtime) -> None:
         clock, used = runtime.clock, [500]
-        memory = new_task_memory(clock, MemoryBudget(1000, clock, lambda: used[0]))
+        budget = MemoryBudget(1000, clock)
+        budget.track(Consumer.GROWING, lambda: used[0])
+        memory = new_task_memory(clock, budget)
 
         async def refused_after_s(size_bytes: int) -> float:
             began_s = clock.monotonic_s()
@@ -495,12 +497,10 @@ def test_a_backlog_of_oversized_tasks_waits_only_once() -> None:
 
         assert [await refused_after_s(size) for size in (500, 700, 301)] == pytest.approx([WAIT_S_MAX, 0, 0])
         used[0] = 700
-        await clock.sleep(1)  # until the budget measures again
         assert await refused_after_s(250) == pytest.approx(WAIT_S_MAX), "it fitted during the previous wait"
         await clock.sleep(FREE_BYTES_TTL_S)
         assert await refused_after_s(500) == pytest.approx(WAIT_S_MAX)
         used[0] = 100
-        await clock.sleep(1)
         await _hold(memory, 500)
 
     virtual(scenario)

@@ -51,6 +51,7 @@ LEADER = LeaderFacts(
     replica_node_count=1,
     other_large_count=0,
     memory_bytes=math.inf,
+    room=None,
 )
 FIRST = (1, 2, 3, 4)
 

@@ -268,7 +268,12 @@ class Roles:
     def data(self) -> DataNode:
         context = self.context
         node = self.data_kind(
-            context.runtime, context.objects, context.building_threads, self.services, self.import_sources
+            context.runtime,
+            context.objects,
+            context.building_threads,
+            self.services,
+            self.import_sources,
+            context.settings.segment.flush_bytes_max,
         )
         self.monitor.built_rows = node.built_rows
         self.monitor.warners.append(node.warn_of_memory)

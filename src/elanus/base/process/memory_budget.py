@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import insort
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
@@ -52,6 +53,8 @@ SMALL_REQUEST_BYTES: Final = MIB
 QUEUE_TIMEOUT_S: Final = 10.0
 QUEUED_REQUESTS_MAX: Final = 256
 MEASURE_INTERVAL_S: Final = 0.05
+IDLE_WINDOW_S: Final = 10.0
+"""Unexplained memory counts as the idle process's once it has been in use for this long."""
 AMPLE_BYTES: Final = 256 * MIB
 """More than writes add within `MEASURE_INTERVAL_S`."""
 
@@ -170,6 +173,8 @@ class MemoryBudget:
         self._measured_bytes = 0
         self.unexplained_bytes = 0
         """Memory that no consumer accounted for at the last measurement."""
+        self._lows: deque[tuple[float, int]] = deque()
+        """Each measurement of it within `IDLE_WINDOW_S` that is below all later ones, as (time, bytes)."""
         self._accounts: dict[Consumer, list[_Holder]] = {consumer: [] for consumer in Consumer}
         self._sizes: list[Callable[[], int]] = []
         self._reserved = dict.fromkeys(Consumer, 0)
@@ -210,7 +215,21 @@ class MemoryBudget:
             untracked = self._measure() - tracked
             self.unexplained_bytes = max(min(self.unexplained_bytes, untracked), untracked - reserved, 0)
             self._measured_s, self._measured_bytes = now_s, self.unexplained_bytes + tracked + reserved
+            self._record_low(now_s)
         return self.unexplained_bytes + tracked + reserved
+
+    def idle_bytes(self) -> int:
+        """Return the memory of the process itself, which no wait frees: the least that was unexplained recently."""
+        self.used_bytes()
+        return self._lows[0][1] if self._lows else 0
+
+    def _record_low(self, now_s: float) -> None:
+        lows = self._lows
+        while lows and lows[-1][1] >= self.unexplained_bytes:
+            lows.pop()
+        lows.append((now_s, self.unexplained_bytes))
+        while lows[0][0] < now_s - IDLE_WINDOW_S:
+            lows.popleft()
 
     def _measure_again(self, uncharged_bytes: int) -> None:
         """Count memory that has lost its charge as unexplained, as far as the next measurement confirms it."""

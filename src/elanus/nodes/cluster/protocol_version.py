@@ -46,6 +46,8 @@ REPORTS_BOOSTS: Final = 10
 """From this version, every node obeys `VectorQuery.reported_boosts`."""
 CHECKS_PRINCIPALS: Final = 10
 """From this version, naming another principal needs `ActAsPrincipal`, and a custom privilege group may contain it."""
+REPORTS_ROOM: Final = 10
+"""From this version, every data node answers `Data.report_room`, streams its merges, and builds from mapped files."""
 
 
 class IncompatibleReleaseError(ElanusError):

@@ -15,6 +15,7 @@ from elanus.nodes.protocols.contracts import (
     Data,
     ResolveDeletesTask,
     StageOutputsTask,
+    TaskRoom,
     VerifyTermsTask,
 )
 
@@ -50,6 +51,9 @@ class JournaledDataNode:
         subjects = [f"a {kind} of segment {one}" for one in task.inputs]
         async with self._running(task, subjects):
             return await self._node.compact(task)
+
+    async def report_room(self) -> TaskRoom:
+        return await self._node.report_room()
 
     async def stop_task(self, token: str) -> None:
         await self._node.stop_task(token)

@@ -852,6 +852,21 @@ class StageOutputsTask(msgspec.Struct, frozen=True, kw_only=True):
     token: str
 
 
+UNLIMITED_BYTES: Final = 1 << 62
+
+
+class TaskRoom(msgspec.Struct, frozen=True, kw_only=True):
+    """What a task can have on a data node, and what its memory depends on there."""
+
+    size_bytes: int
+    """The largest reservation of a build that is admitted once other tasks have ended and growing rows are flushed."""
+    threads: int
+    downloads_files: bool
+    """Whether a task's input files take memory, because they are remote and the node has no cache."""
+    upload_bytes_max: int
+    """The most of a streamed file that the object store holds in memory."""
+
+
 class Data(ImportTasks, Protocol):
     """A data node: stateless, runs the tasks that it is sent as its memory allows, and only writes new files."""
 
@@ -862,6 +877,8 @@ class Data(ImportTasks, Protocol):
         """Run a compaction and return the new segments; none if no row survives."""
         ...
 
+    @reads
+    async def report_room(self) -> TaskRoom: ...
     @call(Effect.SAME, lasts=True)
     async def stop_task(self, token: str) -> None:
         """Stop the long task with this token, if it runs, and return once it writes no more files."""

@@ -106,7 +106,7 @@ class Parts:
 
     def data(self, runtime: Runtime, objects: ObjectStore) -> DataNode:
         """Create the data node."""
-        return DataNode(runtime, objects, 1, Services(runtime), ImportSources(runtime, objects))
+        return DataNode(runtime, objects, 1, Services(runtime), ImportSources(runtime, objects), flush_bytes=0)
 
     def leader(self, leader: Leader) -> Leader:
         """Wrap or replace the leader before it starts."""

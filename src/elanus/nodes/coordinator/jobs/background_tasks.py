@@ -32,9 +32,11 @@ from elanus.nodes.coordinator.jobs.compaction.policy import (
     INDEX_ROWS_MIN,
 )
 from elanus.nodes.coordinator.jobs.compaction.settled_shards import SettledShards
+from elanus.nodes.coordinator.jobs.data_room import DataRoom
 from elanus.nodes.coordinator.jobs.reader_leases import ReaderLeases
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
+from elanus.nodes.protocols.contracts import UNLIMITED_BYTES
 
 RETRY_S: Final = 1.0
 TIMER_S_MIN: Final = 0.1
@@ -106,8 +108,9 @@ class CollectionWork:
 
     It has been unchanged since `changed_s`; while `awaits_idle`, later changes do not count. At `replan_s`, which is
     `replan_ms` by the wall clock, work becomes due only because time has passed. Before that, a turn does nothing
-    unless it `needs_check`. Until `limited_until_s`, no automatic merge exceeds `limit_bytes`. `is_ingesting` says that
-    the last check found a shard that expects more rows.
+    unless it `needs_check`. Until `limited_until_s`, no automatic merge exceeds `limit_bytes`. Nor does one
+    exceed `fitting_bytes`, which the last check of a shard has sized to the data nodes' memory. `is_ingesting` says
+    that the last check found a shard that expects more rows.
     """
 
     settled: SettledShards
@@ -120,6 +123,7 @@ class CollectionWork:
     backfill_failure: BackfillFailure | None = None
     limit_bytes: int = 0
     limited_until_s: float = -math.inf
+    fitting_bytes: int = UNLIMITED_BYTES
     is_ingesting: bool = False
 
 
@@ -147,6 +151,7 @@ class BackgroundTasks:
         self.shards = shards
         self.owner_calls = owner_calls
         self.slots = slots
+        self.room = DataRoom(context, slots.peers)
         self.limits = limits
         self.guard = elected(term)
         self.leases = ReaderLeases(context, self.guard)
@@ -176,16 +181,21 @@ class BackgroundTasks:
     def merge_limit_bytes(self, collection_id: int) -> int:
         """Return the size limit of the collection's automatic merges."""
         work = self.queue.states.get(collection_id)
-        if work is not None and self._clock.monotonic_s() < work.limited_until_s:
-            return work.limit_bytes
-        return self.limits.segment_bytes_max
+        if work is None:
+            return self.limits.segment_bytes_max
+        limit_bytes = work.limit_bytes if self.lacked_memory(collection_id) else self.limits.segment_bytes_max
+        return min(limit_bytes, work.fitting_bytes)
 
-    def limit_merges(self, collection_id: int, bytes_max: int) -> int:
-        """Lower that limit for a while, because no data node has the memory for a merge or a build. Return it."""
+    def lacked_memory(self, collection_id: int) -> bool:
+        """Return whether a data node has refused one of the collection's merges or builds within `MERGE_LIMIT_S`."""
+        work = self.queue.states.get(collection_id)
+        return work is not None and self._clock.monotonic_s() < work.limited_until_s
+
+    def limit_merges(self, collection_id: int, bytes_max: int) -> None:
+        """Lower the size limit for a while, because a data node has refused a merge or a build."""
         work = self.queue.state(collection_id)
         work.limit_bytes = min(bytes_max, self.merge_limit_bytes(collection_id))
         work.limited_until_s = self._clock.monotonic_s() + MERGE_LIMIT_S
-        return work.limit_bytes
 
     def of(self, collection_id: int, kind: TaskKind | None = None) -> list[BackgroundTask]:
         """Return the collection's tasks, or those of one kind."""

@@ -6,7 +6,7 @@ A build on a small segment waits while its partition has growing rows, with whic
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence, Set
-from typing import Final
+from typing import Final, NamedTuple
 
 from elanus.base.errors import ElanusError, TooLargeError, check
 from elanus.base.lru import LruCache
@@ -31,7 +31,17 @@ BUILD_FAILURES_MAX: Final = 1024
 
 MissingIndex = tuple[SegmentEntry, IndexDefinition]
 """A segment and an index that it needs."""
-SplitSegment = Callable[[Collection, str, SegmentEntry], None]
+
+
+class BuildRefusal(NamedTuple):
+    """A segment and an index whose build a data node has refused with this error."""
+
+    entry: SegmentEntry
+    index_id: int
+    error: TooLargeError
+
+
+SplitSegment = Callable[[Collection, str, BuildRefusal], None]
 """Starts to split a shard's segment whose index fits in no data node's memory."""
 
 
@@ -131,7 +141,7 @@ class IndexBuilds:
                 self._note_failure(vchannel, entry.segment_id, definition.index_id, error.message)
                 return
             self._events.warning("segment.divided", shard=vchannel, segment=entry.segment_id, reason=error.message)
-            split(planned, vchannel, entry)
+            split(planned, vchannel, BuildRefusal(entry, definition.index_id, error))
             return
         if file is not None:
             await self._add_index(planned.collection_id, vchannel, entry.segment_id, file)

@@ -30,7 +30,9 @@ from elanus.model.schema import FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.ttl import has_ttl
 from elanus.model.types import DataType
-from elanus.nodes.coordinator.jobs.compaction.manual_policy import NODE_SHARE, peak_task_bytes
+from elanus.nodes.coordinator.jobs.compaction.manual_policy import NODE_SHARE
+from elanus.nodes.coordinator.jobs.compaction.sizing import peak_task_bytes
+from elanus.nodes.protocols.contracts import TaskRoom
 from elanus.segment.memory_estimate import footprint
 
 INPUT_COUNT: Final = 4
@@ -109,6 +111,8 @@ class LeaderFacts(msgspec.Struct, frozen=True, kw_only=True):
     """The segments of over half the size limit that the collection's other shards have, or keep after their joins."""
     memory_bytes: float
     """What loaded graphs leave of the smallest data node's memory."""
+    room: TaskRoom | None
+    """See `DataRoom.latest`."""
 
 
 class NodeFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -201,7 +205,7 @@ def _find_start_hold(collection: Collection, manifest: Manifest, inputs: JoinInp
         (Hold.PINNED, _has_any(inputs, leader.pinned_ids)),
         (Hold.WALKS_VECTORS, _has_any(inputs, leader.unfit_ids)),
         (Hold.FEW_SEGMENTS, node_count > 1 and kept_count < SEGMENTS_PER_NODE_MIN * node_count),
-        (Hold.MEMORY, peak_task_bytes(collection, inputs) > NODE_SHARE * leader.memory_bytes),
+        (Hold.MEMORY, peak_task_bytes(collection, inputs, leader.room) > NODE_SHARE * leader.memory_bytes),
         (Hold.NOT_SEARCHED, nodes.search_age_s > SEARCH_AGE_S_MAX),
         (Hold.NODE_WARNING, nodes.has_warning),
         (Hold.DISK, DISK_RATIO * file_bytes > nodes.disk_bytes),

@@ -120,6 +120,7 @@ class Joins:
 
     async def _check_shard(self, collection_id: int, vchannel: str) -> None:
         """Start the shard's next join, or log what holds it back. Nodes are asked only if nothing else does."""
+        await self._tasks.room.refresh()
         if self._plan(collection_id, vchannel, BEST_CASE) is None:
             return
         reported = await self._runtime.tasks.timeout(ASK_S_MAX, self._ask_nodes(collection_id, vchannel))
@@ -220,13 +221,12 @@ class Joins:
             if any(leader.background.needs_index(collection, entry, index) for index in collection.built_indexes)
         }
         pinned_keys = leader.collector.pinned_files(collection)
-        lacks_memory = tasks.merge_limit_bytes(collection_id) < segment_bytes_max
         data_ids = leader.peers.non_draining(leader.peers.data)
         siblings = [leader.shards.get(vchannel) for vchannel in collection.vchannels if vchannel != manifest.vchannel]
         return LeaderFacts(
             segment_bytes_max=segment_bytes_max,
             has_just_started=now_s < self._starts_s,
-            is_paused=now_s < history.paused_until_s or lacks_memory,
+            is_paused=now_s < history.paused_until_s or tasks.lacked_memory(collection_id),
             is_lane_free=self._merges.long_count < len(data_ids),
             failed_ids=history.failed_ids,
             busy_ids=used_ids | unindexed_ids,
@@ -239,6 +239,7 @@ class Joins:
             replica_node_count=max(map(len, self._list_replicas(collection)), default=1),
             other_large_count=sum(len(list_large(one.manifest, segment_bytes_max)) for one in siblings if one),
             memory_bytes=min(map(self._measure_memory, data_ids), default=math.inf),
+            room=tasks.room.latest,
         )
 
     def _list_replicas(self, collection: Collection) -> list[tuple[int, ...]]:

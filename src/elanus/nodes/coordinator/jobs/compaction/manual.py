@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from elanus.base.errors import ElanusError
 from elanus.base.lru import LruCache
 from elanus.model.requests import CompactionState
-from elanus.model.segment import Cells, Manifest, SegmentEntry
+from elanus.model.segment import Cells, Manifest, RefusedBuild, SegmentEntry
 from elanus.model.types import CompactionStatus
 from elanus.nodes.coordinator.jobs.compaction.clustering import PASSES_MAX, Order, overlapping_segments, plan_pass
 from elanus.nodes.coordinator.jobs.compaction.policy import has_new_deletes
@@ -41,7 +41,8 @@ class Merge(NamedTuple):
     `compaction_id`: the manual compaction, or 0. `clustered_by`: the field by which rows are range-partitioned; vectors
     use `cells`. `successors`: the outputs of other merges that have since replaced some inputs. `added_bytes`: the
     size of the function outputs that the merge backfills. `skips_unchanged`: whether inputs that a rewrite would not
-    change are left alone.
+    change are left alone. `fitting_bytes`: if set, the outputs are divided to about this size for lack of memory,
+    which unlike `bytes_max` does not bind later merges. `refused_build`: the refusal that they record.
     """
 
     vchannel: str
@@ -54,6 +55,8 @@ class Merge(NamedTuple):
     successors: tuple[SegmentEntry, ...] = ()
     added_bytes: int = 0
     skips_unchanged: bool = False
+    fitting_bytes: int = 0
+    refused_build: RefusedBuild | None = None
 
     @property
     def segment_ids(self) -> frozenset[int]:
@@ -63,22 +66,19 @@ class Merge(NamedTuple):
     def output_count(self, inputs: Sequence[SegmentEntry]) -> int:
         """Return the number of output segments for these inputs."""
         size = sum(entry.size_bytes for entry in inputs) + self.added_bytes
-        return max(1, -(-size // self.bytes_max)) if self.divides else 1
+        requested_count = -(-size // self.bytes_max) if self.divides else 1
+        fitting_count = -(-size // self.fitting_bytes) if self.fitting_bytes else 1
+        return max(1, requested_count, min(PARTS_MAX, fitting_count))
 
     @property
-    def halved_bytes_max(self) -> int:
-        """The reduced segment size limit to use after no data node had enough memory for this merge."""
-        if self.output_count(self.inputs) >= PARTS_MAX:
-            return self.bytes_max
-        return min(self.bytes_max, sum(entry.size_bytes for entry in self.inputs) + self.added_bytes) // 2 + 1
+    def output_bytes(self) -> int:
+        """The size of each output, if no row is purged."""
+        return (sum(entry.size_bytes for entry in self.inputs) + self.added_bytes) // self.output_count(self.inputs)
 
-    def divided_further(self) -> Merge | None:
-        """Return this rewrite of one segment with twice as many outputs, or None if it has the most."""
-        count = self.output_count(self.inputs)
-        if len(self.inputs) > 1 or count >= min(PARTS_MAX, self.inputs[0].row_count):
-            return None
-        bytes_max = (self.inputs[0].size_bytes + self.added_bytes) // (2 * count) + 1
-        return self._replace(bytes_max=bytes_max, divides=True, skips_unchanged=False)
+    @property
+    def is_divisible(self) -> bool:
+        """Whether this is a rewrite of one segment that could have more outputs."""
+        return len(self.inputs) == 1 and self.output_count(self.inputs) < min(PARTS_MAX, self.inputs[0].row_count)
 
     def left(self, manifest: Manifest) -> tuple[SegmentEntry, ...]:
         """Return the segments still to merge.

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from elanus.base.limits import GIB
 from elanus.base.thresholds import Thresholds
 from elanus.index.inverted_index.text_builds import has_full_text
-from elanus.index.registry import plugin_fault, resolve, streamed_build_bytes
 from elanus.meta.records import Collection
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import ROW_ADDRESSED_FORMAT, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.jobs.compaction.erasure_policy import ErasurePolicy
-from elanus.nodes.task_cost import index_build_bytes, merge_bytes
+from elanus.nodes.coordinator.jobs.compaction.sizing import peak_task_bytes
+from elanus.nodes.protocols.contracts import TaskRoom
 from elanus.segment.formats.files import is_worth_addressing, may_be_row_addressed
 from elanus.segment.memory_estimate import footprint
 
@@ -45,31 +45,14 @@ def _best_format(entry: SegmentEntry, schema: CollectionSchema, thresholds: Thre
     return ROW_ADDRESSED_FORMAT if has_full_text(schema) else 1
 
 
-def largest_segment_bytes(collection: Collection, entries: Sequence[SegmentEntry], peers: Peers) -> int:
+def largest_segment_bytes(
+    collection: Collection, entries: Sequence[SegmentEntry], peers: Peers, room: TaskRoom | None
+) -> int:
     """Return the size of the largest segment of such rows that every data node can build and every query node hold."""
     size_bytes = sum(entry.size_bytes for entry in entries)
-    task_bytes = peak_task_bytes(collection, entries)
+    task_bytes = peak_task_bytes(collection, entries, room) if entries else 0
     loaded_bytes = sum(map(footprint, entries))
     needs = [(task_bytes, peers.resources(node_id).memory_bytes) for node_id in peers.non_draining(peers.data)]
     needs += [(loaded_bytes, peers.resources(node_id).capacity_bytes) for node_id in peers.non_draining(peers.query)]
     limits = [int(NODE_SHARE * available * size_bytes / needed) for needed, available in needs if needed and available]
     return min([TARGET_BYTES_MAX, *limits])
-
-
-def peak_task_bytes(collection: Collection, entries: Sequence[SegmentEntry]) -> int:
-    """Return the memory of the largest task that merges these segments into one, or indexes that."""
-    return max([merge_bytes(entries, 1), *_build_bytes(collection, entries)])
-
-
-def _build_bytes(collection: Collection, entries: Sequence[SegmentEntry]) -> Iterable[int]:
-    """Yield the memory that each of the collection's indexes would need if these segments were one."""
-    for definition in collection.built_indexes:
-        field = collection.schema.field_by_id(definition.field_id)
-        if field is None or plugin_fault(definition.params, field):
-            continue
-        resolved = resolve(definition.params, field)
-        if resolved.needs_file:
-            summed_bytes = sum(index_build_bytes(entry, field, resolved) for entry in entries)
-            # A build that streams its vectors needs its training sample only once.
-            streamed_bytes = streamed_build_bytes(resolved, field, sum(entry.row_count for entry in entries))
-            yield min(summed_bytes, streamed_bytes or summed_bytes)

@@ -1,4 +1,4 @@
-"""Plans, runs and commits merges, both automatic and manual.
+"""Plans, runs and commits merges, both automatic and manual. `sizing` fits them to the data nodes' memory.
 
 A merged segment is indexed before it replaces its inputs, which serve reads until then, so indexed data never falls
 back to a scan. Deletes that arrive meanwhile stay in the manifest, because the new segment records up to which position
@@ -36,7 +36,7 @@ from elanus.nodes.coordinator.jobs.background_tasks import RETRY_S, BackgroundTa
 from elanus.nodes.coordinator.jobs.compaction.clustering import order_by, plan_pass
 from elanus.nodes.coordinator.jobs.compaction.erasure_policy import ErasurePolicy
 from elanus.nodes.coordinator.jobs.compaction.long_merges import LongMerge, MergeStoppedError
-from elanus.nodes.coordinator.jobs.compaction.manual import ManualCompactions, Merge
+from elanus.nodes.coordinator.jobs.compaction.manual import PARTS_MAX, ManualCompactions, Merge
 from elanus.nodes.coordinator.jobs.compaction.manual_policy import is_up_to_date, largest_segment_bytes
 from elanus.nodes.coordinator.jobs.compaction.policy import (
     CompactionPolicy,
@@ -46,6 +46,7 @@ from elanus.nodes.coordinator.jobs.compaction.policy import (
     find_burst,
     has_new_deletes,
     limit_segments,
+    may_grow_while_queued,
     merged_soon,
     plan_compactions,
     plan_rewrites,
@@ -53,12 +54,22 @@ from elanus.nodes.coordinator.jobs.compaction.policy import (
     unapplied_deletes,
     without_segments,
 )
-from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds, MissingIndex
+from elanus.nodes.coordinator.jobs.compaction.sizing import (
+    estimate_fitting_bytes,
+    inherit_refusal,
+    limit_by_refusals,
+    record_refusal,
+    scale_to_room,
+)
+from elanus.nodes.coordinator.jobs.index_builds import BuildRefusal, IndexBuilds, MissingIndex
 from elanus.nodes.protocols.contracts import CompactTask, Data
+from elanus.nodes.shortage import read_shortage
 from elanus.nodes.task_cost import backfill_bytes, build_s, merge_s
 
 NO_MEMORY_RETRY_S: Final = 60.0
 """Retry interval for work that fits in no data node's memory, even when split."""
+ROOM_CHECK_S: Final = 300.0
+"""How often segments that only a lack of memory keeps apart are checked for a merge."""
 OUTPUT_SEGMENTS_MAX: Final = 1024
 """Maximum number of output segments of a manual compaction."""
 WATCH_S: Final = 0.5
@@ -128,6 +139,22 @@ class Merges:
             expects_flushes=True,
         )
 
+    def fit_to_memory(self, collection: Collection, manifest: Manifest) -> None:
+        """Size the collection's next merges to the data nodes' room, by the segments of this manifest."""
+        if not manifest.segments:
+            return
+        room, default_bytes = self._tasks.room.latest, self._limits.segment_bytes_max
+        fitting_bytes = estimate_fitting_bytes(collection, manifest.segments, room, default_bytes)
+        fitting_bytes = limit_by_refusals(collection, manifest.segments, room, fitting_bytes)
+        self._tasks.queue.state(collection.collection_id).fitting_bytes = fitting_bytes
+        if fitting_bytes < default_bytes and self._tasks.compacts(collection):
+            unlimited = msgspec.structs.replace(
+                _for_idle_shard(self.policy(collection)), segment_bytes_max=default_bytes
+            )
+            plans = (inputs for inputs in plan_compactions(manifest, unlimited) if len(inputs) > 1)
+            if any(sum(entry.size_bytes for entry in inputs) > fitting_bytes for inputs in plans):
+                self._tasks.check_in(collection.collection_id, ROOM_CHECK_S)
+
     def start_due(
         self,
         collection: Collection,
@@ -163,18 +190,18 @@ class Merges:
         postponed = [inputs for inputs in plans if awaits_busy_segment(inputs, busy, merging, policy)]
         plans = [inputs for inputs in plans if inputs not in postponed]
         unplanned = without_segments(free, {entry.segment_id for inputs in plans for entry in inputs})
-        limit_bytes = self._tasks.merge_limit_bytes(collection.collection_id)
+        is_merging = any(task.vchannel == manifest.vchannel and not task.is_join for task in merges)
+        queued = [inputs for inputs in plans if is_merging and self._may_grow(collection, inputs, policy)]
+        plans = [inputs for inputs in plans if inputs not in queued]
+        replaced |= {entry.segment_id for inputs in queued for entry in inputs}
         for inputs in plans + self._plan_erasure(collection, unplanned, policy):
-            bytes_max, clustered_by = bytes_allowed(inputs[0], limit_bytes), inputs[0].clustered_by
-            # A single segment is split if data nodes have run out of memory.
-            divides = len(inputs) == 1 and limit_bytes < self._limits.segment_bytes_max
-            merge = Merge(manifest.vchannel, inputs, bytes_max, clustered_by=clustered_by, divides=divides)
+            merge = self._plan_merge(collection, manifest.vchannel, inputs)
             self._start(collection, merge)
             merging.append(merge.segment_ids)
             replaced |= merge.segment_ids
         if not compacts:
             return MergePlan(replaced, msgspec.structs.replace(manifest, segments=()), False)
-        waits = bool(plan_compactions(without_segments(free, replaced), few))
+        waits = bool(queued or plan_compactions(without_segments(free, replaced), few))
         soon = merged_soon(manifest, merging, eventual) - replaced - burst_ids
         soon -= {entry.segment_id for inputs in postponed for entry in inputs}  # A first build does not wait for them.
         if merging:
@@ -190,6 +217,17 @@ class Merges:
             return set()
         policy = _for_idle_shard(self.policy(collection))
         return find_burst(manifest, policy, waiting, len(collection.vchannels))
+
+    def _plan_merge(self, collection: Collection, vchannel: str, inputs: tuple[SegmentEntry, ...]) -> Merge:
+        """Return an automatic merge. A rewrite of one segment divides it if memory is short."""
+        default_bytes = self._limits.segment_bytes_max
+        merge = Merge(vchannel, inputs, bytes_allowed(inputs[0], default_bytes), clustered_by=inputs[0].clustered_by)
+        limit_bytes = self._tasks.merge_limit_bytes(collection.collection_id)
+        return merge._replace(fitting_bytes=limit_bytes) if len(inputs) == 1 and limit_bytes < default_bytes else merge
+
+    def _may_grow(self, collection: Collection, inputs: Sequence[SegmentEntry], policy: CompactionPolicy) -> bool:
+        """Return whether a merge has room for more flushes, and its newest input suggests that they will come."""
+        return may_grow_while_queued(inputs, policy) and any(self._may_await_merge(collection, one) for one in inputs)
 
     def _may_await_merge(self, collection: Collection, entry: SegmentEntry) -> bool:
         """Return whether the segment is younger than its longest build, which waiting for a merge may save."""
@@ -212,16 +250,29 @@ class Merges:
         due = (entry for entry in manifest.segments if erasure.due_in_s(entry) <= 0)
         return [(entry,) for entry in due if not any(map(entry.lacks_output, policy.output_ids))]
 
-    def split(self, collection: Collection, vchannel: str, entry: SegmentEntry) -> None:
-        """Split a segment into halves or smaller, which are not merged again."""
-        bytes_max = self._tasks.limit_merges(collection.collection_id, entry.size_bytes // 2 + 1)
-        self._start(collection, Merge(vchannel, (entry,), bytes_max, clustered_by=entry.clustered_by, divides=True))
+    def split(self, collection: Collection, vchannel: str, refusal: BuildRefusal) -> None:
+        """Divide a segment into parts whose builds fit."""
+        entry = refusal.entry
+        bytes_max = bytes_allowed(entry, self._limits.segment_bytes_max)
+        merge = Merge(vchannel, (entry,), bytes_max, clustered_by=entry.clustered_by)
+        self._start(collection, self._divide_further(collection.collection_id, merge, refusal))
+
+    def _divide_further(self, collection_id: int, merge: Merge, refusal: BuildRefusal) -> Merge:
+        """Return the rewrite of one segment with outputs small enough for the refused build, and limit other merges."""
+        shortage = read_shortage(refusal.error)
+        fitting_bytes = scale_to_room(merge.output_bytes, shortage)
+        self._tasks.limit_merges(collection_id, fitting_bytes)
+        merge = merge._replace(fitting_bytes=fitting_bytes, skips_unchanged=False)
+        if shortage is None:  # Nothing tells when the parts may merge, so they stay apart until a client compacts.
+            return merge._replace(bytes_max=min(merge.bytes_max, fitting_bytes))
+        earlier = merge.refused_build or inherit_refusal(merge.inputs)
+        refused_build = record_refusal(refusal.index_id, refusal.entry.size_bytes, shortage.needed_bytes, earlier)
+        return merge._replace(refused_build=refused_build)
 
     def rewrite_for_backfill(self, collection: Collection, vchannel: str, entry: SegmentEntry) -> None:
         """Rewrite a segment with the function outputs that it lacks, in several parts if they make it too large."""
-        bytes_max = bytes_allowed(entry, self._tasks.merge_limit_bytes(collection.collection_id))
-        added = backfill_bytes((entry,), collection.schema)
-        merge = Merge(vchannel, (entry,), bytes_max, clustered_by=entry.clustered_by, divides=True, added_bytes=added)
+        merge = self._plan_merge(collection, vchannel, (entry,))
+        merge = merge._replace(divides=True, added_bytes=backfill_bytes((entry,), collection.schema))
         self._start(collection, merge, is_backfill=True)
 
     def join(self, collection: Collection, vchannel: str, inputs: tuple[SegmentEntry, ...], long: LongMerge) -> None:
@@ -252,8 +303,10 @@ class Merges:
         except ElanusError as error:
             self.manual.failed(merge, error)
             if isinstance(error, TooLargeError) and not merge.compaction_id:
-                task.retry_s = RETRY_S if merge.halved_bytes_max < merge.bytes_max else NO_MEMORY_RETRY_S
-                self._tasks.limit_merges(collection_id, merge.halved_bytes_max)
+                may_shrink = merge.output_count(merge.inputs) < PARTS_MAX
+                task.retry_s = RETRY_S if may_shrink else NO_MEMORY_RETRY_S
+                smaller_bytes = scale_to_room(merge.output_bytes, read_shortage(error))
+                self._tasks.limit_merges(collection_id, smaller_bytes if may_shrink else merge.output_bytes + 1)
             raise
         self.manual.completed(merge, outputs)
 
@@ -323,12 +376,13 @@ class Merges:
         if long is not None:
             merged = await self._index_in_turn(collection_id, merge, merged, long)
         else:
-            merged, lacks_memory = await self._index_outputs(collection_id, merge, merged)
-            if lacks_memory and (divided := merge._replace(inputs=merged.inputs).divided_further()) is not None:
+            merged, refusal = await self._index_outputs(collection_id, merge, merged)
+            rewrite = merge._replace(inputs=merged.inputs, successors=())
+            if refusal is not None and rewrite.is_divisible:
                 self._abandon(merge, merged.outputs)
                 segment_id, reason = merged.inputs[0].segment_id, "its index does not fit in memory"
                 self._events.warning("segment.divided", shard=merge.vchannel, segment=segment_id, reason=reason)
-                return await self._run(task, collection_id, divided._replace(successors=()), None)
+                return await self._run(task, collection_id, self._divide_further(collection_id, rewrite, refusal), None)
         # Keep other merges off the outputs until their inputs have been recorded.
         task.segment_ids |= {entry.segment_id for entry in merged.outputs}
         return await self._replace(merge, merged)
@@ -435,19 +489,23 @@ class Merges:
 
         return await self._builds.build(collection, merge.vchannel, made, definition, find, merged.inputs, long)
 
-    async def _index_outputs(self, collection_id: int, merge: Merge, merged: _MergeResult) -> tuple[_MergeResult, bool]:
-        """Index an ordinary merge's outputs. Also return whether a requested index did not fit in memory.
+    async def _index_outputs(
+        self, collection_id: int, merge: Merge, merged: _MergeResult
+    ) -> tuple[_MergeResult, BuildRefusal | None]:
+        """Index an ordinary merge's outputs. Also return the refusal of a requested index that did not fit in memory.
 
         Failed builds are retried once the segments are in the manifest.
         """
-        lacks_memory = False
+        refusal = None
 
         async def build(collection: Collection, missing: MissingIndex) -> IndexFile | None:
-            nonlocal lacks_memory
+            nonlocal refusal
             try:
                 return await self._build(collection, merge, merged, missing, None)
             except ElanusError as error:
-                lacks_memory |= isinstance(error, TooLargeError) and not is_default_index(missing[1].index_id)
+                made, definition = missing
+                if isinstance(error, TooLargeError) and not is_default_index(definition.index_id):
+                    refusal = BuildRefusal(made, definition.index_id, error)
                 self._events.warning("background.task_failed", shard=merge.vchannel, error=error.message)
                 return None
 
@@ -456,7 +514,7 @@ class Merges:
         for (_, (made, _)), file in zip(needed, files, strict=True):
             if file is not None:
                 merged = merged.with_index(made.segment_id, file)
-        return merged, lacks_memory
+        return merged, refusal
 
     async def _index_in_turn(
         self, collection_id: int, merge: Merge, merged: _MergeResult, long: LongMerge
@@ -492,8 +550,11 @@ class Merges:
 
     async def _replace(self, merge: Merge, merged: _MergeResult) -> tuple[SegmentEntry, ...]:
         """Commit a merge and return the new segments, or none if the inputs are gone or it was cancelled."""
+        # A client's compaction starts afresh.
+        refused_build = merge.refused_build or (None if merge.compaction_id else inherit_refusal(merged.inputs))
         outputs = tuple(
-            msgspec.structs.replace(entry, bytes_max=self._size_limit(merge, entry)) for entry in merged.outputs
+            msgspec.structs.replace(entry, bytes_max=self._size_limit(merge, entry), refused_build=refused_build)
+            for entry in merged.outputs
         )
         edit = ShardEdit(
             merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before, merged.expired_ms)
@@ -508,6 +569,7 @@ class Merges:
         self, collection: Collection, compaction_id: int, request: CompactRequest, key: FieldSchema | None
     ) -> int:
         """Plan a manual compaction, or a clustering compaction by `key`. Return the number of merges."""
+        await self._tasks.room.refresh()
         states = [await self._tasks.shards.read(vchannel) for vchannel in collection.vchannels]
         manifests = [state.manifest for state in states if state is not None]
         bytes_max = self._target_bytes(collection, manifests, request.target_bytes)
@@ -522,7 +584,8 @@ class Merges:
                 plans = [(entry,) for entry in manifest.segments if has_new_deletes(entry, manifest)]
             else:
                 merging = self._running_inputs(collection.collection_id)
-                plans = plan_rewrites(manifest, largest, merging)
+                fitting_bytes = estimate_fitting_bytes(collection, manifest.segments, self._tasks.room.latest, largest)
+                plans = plan_rewrites(manifest, largest if request.target_bytes else fitting_bytes, merging)
             clustered_by = 0 if key is None else key.field_id
             like = Merge(manifest.vchannel, (), bytes_max, compaction_id, clustered_by, divides=True, cells=cells)
             for inputs in plans:
@@ -548,7 +611,8 @@ class Merges:
         if requested_bytes <= default_bytes:
             return requested_bytes or default_bytes
         entries = [entry for manifest in manifests for entry in manifest.segments]
-        possible_bytes = max(default_bytes, largest_segment_bytes(collection, entries, self._tasks.slots.peers))
+        largest_bytes = largest_segment_bytes(collection, entries, self._tasks.slots.peers, self._tasks.room.latest)
+        possible_bytes = max(default_bytes, largest_bytes)
         if requested_bytes > possible_bytes:
             self._events.warning(
                 "compaction.target_size_lowered",

@@ -100,9 +100,22 @@ def _is_premature(group: Sequence[SegmentEntry], policy: CompactionPolicy) -> bo
 
     Large, indexed segments wait until they fill a segment, which is never merged again.
     """
+    return _has_room_for_more(group, policy) and any(map(list_requested_indexes, group))
+
+
+def may_grow_while_queued(group: Sequence[SegmentEntry], policy: CompactionPolicy) -> bool:
+    """Return whether a merge of large, unindexed segments has room for another, and so should wait for a running one.
+
+    Four full flushes exceed half a segment, so their output would never be merged again.
+    """
+    return len(group) > 1 and _has_room_for_more(group, policy) and not any(map(list_requested_indexes, group))
+
+
+def _has_room_for_more(group: Sequence[SegmentEntry], policy: CompactionPolicy) -> bool:
+    """Return whether another segment of the group's mean size fits into its merge, and a few of them would fill it."""
     total_bytes = sum(entry.size_bytes for entry in group)
     fitting_count = bytes_allowed(group[0], policy.segment_bytes_max) * len(group) // total_bytes
-    return len(group) < fitting_count <= WAITING_SEGMENTS_MAX and any(map(list_requested_indexes, group))
+    return len(group) < fitting_count <= WAITING_SEGMENTS_MAX
 
 
 def awaits_busy_segment(

@@ -148,7 +148,7 @@ class Hesitant(DataNode):
 
 class HesitantRoles(Roles):
     def data(self) -> DataNode:
-        return Hesitant(self.context.runtime, self.context.objects, 1, self.services, self.import_sources)
+        return Hesitant(self.context.runtime, self.context.objects, 1, self.services, self.import_sources, 0)
 
 
 async def flushed_twice(world: ClusterWorld, begun: Callable[[], bool]) -> Client:

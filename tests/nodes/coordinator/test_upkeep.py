@@ -169,13 +169,13 @@ class SlowBuilds(DataNode):
 
     running = most_running = most_reserved_bytes = 0
 
-    async def _build_vector_index(self, *arguments: Any) -> Any:
+    async def _index_vectors(self, *arguments: Any) -> Any:
         self.running += 1
         self.most_running = max(self.most_running, self.running)
         self.most_reserved_bytes = max(self.most_reserved_bytes, self._runtime.memory.held_bytes(Consumer.BUILDS))
         await self._runtime.clock.sleep(60)
         self.running -= 1
-        return await super()._build_vector_index(*arguments)
+        return await super()._index_vectors(*arguments)
 
 
 @pytest.mark.slow

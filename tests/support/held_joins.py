@@ -11,7 +11,7 @@ from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask
 
 VARIABLE = "TEST_JOIN_GATE"
-_build = DataNode._build_vector_index
+_build = DataNode._index_vectors
 
 
 async def _build_once_released(node: DataNode, task: BuildTask, *arguments: Any) -> Any:
@@ -21,5 +21,5 @@ async def _build_once_released(node: DataNode, task: BuildTask, *arguments: Any)
 
 
 if __name__ == "__main__":
-    with mock.patch.object(DataNode, "_build_vector_index", _build_once_released):
+    with mock.patch.object(DataNode, "_index_vectors", _build_once_released):
         sys.exit(main())

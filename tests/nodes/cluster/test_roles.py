@@ -679,7 +679,7 @@ class SlowRoles(Roles):
     """Roles with `SlowData` nodes."""
 
     def data(self) -> DataNode:
-        return SlowData(self.context.runtime, self.context.objects, 1, self.services, self.import_sources)
+        return SlowData(self.context.runtime, self.context.objects, 1, self.services, self.import_sources, 0)
 
 
 def test_index_builds_run_concurrently_and_retry_after_node_failure() -> None:

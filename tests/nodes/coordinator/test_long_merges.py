@@ -71,7 +71,7 @@ class Rig:
         rig = self
 
         class HoldingNode(DataNode):
-            async def _build_vector_index(self, task: BuildTask, *arguments: Any) -> Any:
+            async def _index_vectors(self, task: BuildTask, *arguments: Any) -> Any:
                 rig.held.append(self)
                 try:
                     while task.is_long and rig.is_holding:
@@ -80,7 +80,7 @@ class Rig:
                     rig.held.remove(self)
                 if (error := rig.error(task)) is not None:
                     raise error
-                return await super()._build_vector_index(task, *arguments)
+                return await super()._index_vectors(task, *arguments)
 
         class JoiningRoles(Roles):
             data_kind = HoldingNode

@@ -48,6 +48,8 @@ KNOWS_GPU_CAGRA: Final = 10
 """From this version, every node resolves the index type GPU_CAGRA."""
 CHECKS_PRINCIPALS: Final = 10
 """From this version, naming another principal needs `ActAsPrincipal`, and a custom privilege group may contain it."""
+REPORTS_ROOM: Final = 10
+"""From this version, every data node answers `Data.report_room`, streams its merges, and builds from mapped files."""
 
 
 class IncompatibleReleaseError(ElanusError):

@@ -95,10 +95,13 @@ def rows_of(
             continue
         values = values_of(one, takes_int64=takes_int64)
         if one.field.is_dynamic:
-            keys = None if {one.field.name, "$meta"} & set(requested) else set(requested) - static
+            keys = None if {one.field.name, "$meta"} & set(requested) else set(requested)
             for row, value in zip(rows, values, strict=True):
                 document = msgspec.json.decode(value or b"{}", type=dict[str, Any])
-                row.update(document if keys is None else {key: document[key] for key in document if key in keys})
+                # A field hides the dynamic key of its name, which rows may have from before the field was added.
+                row.update(
+                    {key: document[key] for key in document if key not in static and (keys is None or key in keys)}
+                )
         else:
             for row, value in zip(rows, values, strict=True):
                 row[one.field.name] = value

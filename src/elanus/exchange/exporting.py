@@ -75,7 +75,7 @@ def _lines(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: Col
     declared = {field.struct_name or field.name for field in collection.fields}
     with open(path, "wb") as file:
         for batch in batches:
-            columns: dict[str, list[Any]] = {name: batch[name].to_pylist() for name in schema.names}
+            columns: dict[str, list[Any]] = {name: _shorten_floats(batch[name]).to_pylist() for name in schema.names}
             for name in _documents(collection) & columns.keys():
                 columns[name] = [None if text is None else msgspec.Raw(text.encode()) for text in columns[name]]
             undeclared = columns.pop(DYNAMIC_FIELD_NAME, None)
@@ -85,6 +85,14 @@ def _lines(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: Col
                 hidden = {key: members.pop(key) for key in sorted(declared.intersection(members))}
                 row |= members | ({DYNAMIC_FIELD_NAME: hidden} if hidden else {})
             file.write(b"".join(msgspec.json.encode(row) + b"\n" for row in rows))
+
+
+def _shorten_floats(column: pa.Array) -> pa.Array:
+    """Return FLOAT values as the doubles with the fewest digits that give them back, such as 2.2."""
+    if not pa.types.is_float32(column.type):
+        return column
+    short = column.cast(pa.string()).cast(pa.float64())
+    return pc.if_else(pc.equal(short.cast(pa.float32()), column), short, column.cast(pa.float64()))
 
 
 def _csv(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: CollectionSchema, path: str) -> None:

@@ -59,7 +59,10 @@ class RestoreJobsRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class SnapshotReply(Request, frozen=True, kw_only=True):
-    """A snapshot's description. `location` is the object that lists its files."""
+    """A snapshot's description. `location` is the object that lists its files.
+
+    `collection` is the name at the time of the snapshot, and `current_collection` today's, unless it `is_dropped`.
+    """
 
     name: str
     description: str
@@ -67,6 +70,8 @@ class SnapshotReply(Request, frozen=True, kw_only=True):
     partitions: tuple[str, ...]
     created_ms: int
     location: str
+    current_collection: str = ""
+    is_dropped: bool = False
 
 
 class SnapshotJobReply(Request, frozen=True, kw_only=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from elanus.access.authorize import Authorizer
+from elanus.access.identity import Identity
 from elanus.access.policy import ANY
 from elanus.access.privileges import PRIVILEGES, PrivilegeLevel
 from elanus.model.schema import DEFAULT_DATABASE
@@ -20,10 +21,14 @@ class SessionBody(b.Body, frozen=True, kw_only=True):
 
 
 class Session(b.Members, frozen=True, kw_only=True):
-    """The caller's name and privileges. Without access control, the name is empty and every privilege is listed."""
+    """The caller's name and privileges. Without access control, the name is empty and every privilege is listed.
+
+    `principal` is set if the caller's token fixes the principal of row policies.
+    """
 
     user: str
     privileges: list[str]
+    principal: str = ""
 
 
 async def describe_session(caller: RestCaller, body: SessionBody) -> Any:
@@ -40,6 +45,6 @@ async def describe_session(caller: RestCaller, body: SessionBody) -> Any:
 
     def granted(privileges: Authorizer, user: str, session: Session) -> Session:
         names = [name for name in session.privileges if privileges.allows(user, name, *scopes[PRIVILEGES[name].level])]
-        return Session(user=str(user), privileges=names)
+        return Session(user=str(user), privileges=names, principal=user.principal if isinstance(user, Identity) else "")
 
     return await caller.make(internal_call("DescribeSession", ANYBODY, unrestricted, seen=granted), None)

@@ -1,4 +1,4 @@
-"""The REST route that lists the times as of which collections can be restored."""
+"""The REST route that lists the snapshots of collections, and the times as of which they can be restored."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import msgspec
 
 from elanus.model.history import HistoryRange, HistoryReply, format_time
 from elanus.model.requests import CollectionRequest
+from elanus.model.snapshots import SnapshotReply
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller
 from elanus.wire.rest.route import Route
@@ -40,17 +41,42 @@ class RestorableRange(msgspec.Struct, frozen=True, kw_only=True, rename="camel")
     expires: str
 
 
+class RestorableSnapshot(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
+    """A snapshot. `collectionName` is its collection's name now or, if that was `dropped`, when it was `created`."""
+
+    collection_name: str
+    snapshot_name: str
+    created: str
+    dropped: bool
+    description: str
+
+
 class History(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     """`historySeconds` is the property in effect for the collection or database; 0 if it is off."""
 
     history_seconds: int
     ranges: tuple[RestorableRange, ...]
+    snapshots: tuple[RestorableSnapshot, ...]
 
 
 async def list_history(caller: RestCaller, body: HistoryBody) -> History:
     request = CollectionRequest(database=caller.database_of(body), collection=body.collection_name)
     reply: HistoryReply = await caller.make(_LIST, request)
-    return History(history_seconds=reply.history_s, ranges=tuple(map(_restorable, reply.ranges)))
+    return History(
+        history_seconds=reply.history_s,
+        ranges=tuple(map(_restorable, reply.ranges)),
+        snapshots=tuple(map(_describe_snapshot, await caller.perform("ListSnapshots", request))),
+    )
+
+
+def _describe_snapshot(reply: SnapshotReply) -> RestorableSnapshot:
+    return RestorableSnapshot(
+        collection_name=reply.current_collection or reply.collection,
+        snapshot_name=reply.name,
+        created=format_time(reply.created_ms),
+        dropped=reply.is_dropped,
+        description=reply.description,
+    )
 
 
 def _restorable(one: HistoryRange) -> RestorableRange:
@@ -66,5 +92,5 @@ def _restorable(one: HistoryRange) -> RestorableRange:
 
 
 HISTORY_PATHS: Final[Mapping[str, Route]] = {
-    "history": Route(HistoryBody, list_history, "List the times as of which collections can be restored.", History)
+    "history": Route(HistoryBody, list_history, "List the snapshots and times that can be restored.", History)
 }

@@ -228,6 +228,9 @@ class Snapshots(Service):
 
     @confirmed
     async def list_snapshots(self, request: CollectionRequest) -> tuple[SnapshotReply, ...]:
+        found, catalog = await self._found(request), self.leader.catalog
+        existing = [snapshot.collection_id for _, snapshot in found if catalog.database_of(snapshot.collection_id)]
+        names = {collection_id: catalog.collections[collection_id].record.name for collection_id in existing}
         return tuple(
             SnapshotReply(
                 database=snapshot.database,
@@ -237,8 +240,10 @@ class Snapshots(Service):
                 partitions=snapshot.partitions,
                 created_ms=snapshot.created_ms,
                 location=stored.record.file.key,
+                current_collection=names.get(snapshot.collection_id, ""),
+                is_dropped=snapshot.collection_id not in names,
             )
-            for stored, snapshot in await self._found(request)
+            for stored, snapshot in found
         )
 
     async def pin_snapshot(self, request: PinSnapshotRequest) -> int:

@@ -61,7 +61,7 @@ def test_import_gives_what_the_command_gives(uri: str, tmp_path: Path, name: str
     done = servers.elanus("import", str(tmp_path / name), "--to", uri, "--into", f"{name[0]}_command", "--yes")
     assert done.returncode == 0, done.stderr
     summary = rest(uri, "elanus/files/import", upload(name, make()))
-    assert summary == {"collectionName": name[0], "rowCount": 2, "skippedCount": 0}
+    assert summary == {"collectionName": name[0], "rowCount": 2, "addedCount": 2, "replacedCount": 0, "skippedCount": 0}
     ours, theirs = (
         rest(uri, "collections/describe", {"collectionName": one}) for one in (name[0], f"{name[0]}_command")
     )

@@ -24,6 +24,7 @@ from elanus.exchange.schema.survey import SurveyResult, examples_of, suggest_ana
 from elanus.exchange.tables.new_collection import collection_body
 from elanus.exchange.tables.replaced_rows import KeyQuery, ReplacedRows
 from elanus.exchange.tables.row_checks import BadRowsError, fitted_batches
+from elanus.exchange.tables.stored_rows import KEYS_PER_REQUEST_MAX, list_key_conditions
 from elanus.exchange.tables.table_plan import Table, TableChoices, TablePlan
 from elanus.exchange.tables.target import TargetFacts
 from elanus.exchange.writing import write_requests
@@ -50,14 +51,23 @@ def _read_choices(body: FileBody, found: SurveyResult, *, is_new: bool) -> Table
     if declared is not None:
         name, key = declared.key
         states_key |= (key.source or name) != guess_key(found, declared.spelling)
+        if not (declared.has_vectors or declared.analyzers):
+            declared = declared.with_placeholder()
     layout = FieldChoices(key=body.key or None)
     return TableChoices(declared=declared, layout=layout, spelling=(body.decimal, body.dates), states_key=states_key)
+
+
+def _propose_name(file_name: str) -> str:
+    """Return a collection's name. That of a file without a leading ASCII letter begins with `table`."""
+    name = collection_name([file_name])
+    return name if "field" in file_name.lower() else re.sub(r"^field", "table", name)
 
 
 class ImportJob:
     """One import. The route calls `read_file` or `read_demo`, then `begin_writes`, then `next_write` until the end.
 
-    For an existing collection, it first answers each `next_query` with `add_page`.
+    For an existing collection, it first answers each `next_query` with `add_page`, and then counts the rows of each
+    `next_key_condition`.
     """
 
     def __init__(self, scratch: Path) -> None:
@@ -67,6 +77,7 @@ class ImportJob:
         self._replaced: ReplacedRows | None = None
         self._queries: Iterator[KeyQuery] = iter(())
         self._query: KeyQuery | None = None
+        self._key_conditions: Iterator[str] = iter(())
 
     @wording_errors(_spell_control)
     def read_file(self, provided: dict[str, Any], described: bytes | None, is_review: bool) -> ImportPlan:
@@ -82,7 +93,7 @@ class ImportJob:
         target = None if described is None else decode(described, CollectionReply)
         existing = None if target is None else record_chosen_key(target.schema, found.table_columns, body.key)
         table, choices = Table(sources, found), _read_choices(body, found, is_new=target is None)
-        proposed = table.propose(collection_name([body.file_name]), choices, existing)
+        proposed = table.propose(_propose_name(body.file_name), choices, existing)
         plan = TablePlan(table, proposed, choices, TargetFacts(existing, accepts_extra_inputs=True))
         if body.key and existing is not None and body.key not in (plan.key_column, plan.proposal.key_name):
             raise ProposalError(Note(f"{body.key} is not the key of {existing.name}: leave out ", Option("key")))
@@ -106,6 +117,7 @@ class ImportJob:
             partitions = [partition.name for partition in target.partitions]
             self._replaced = ReplacedRows(plan, target.schema, target.properties, partitions)
             self._queries = self._replaced.list_queries()
+            self._key_conditions = list_key_conditions(target.schema, plan.keys.distinct, KEYS_PER_REQUEST_MAX)
         is_first_statement = plan.states_key and GUESSED_KEY_PROPERTY in target.properties
         return ImportPlan(review, None, plan.replaces_rows, [GUESSED_KEY_PROPERTY] * is_first_statement)
 
@@ -121,6 +133,10 @@ class ImportJob:
         """Return the next query for the rows that would be replaced, or None after the last."""
         self._query = next(self._queries, None)
         return self._query
+
+    def next_key_condition(self) -> str:
+        """Return the next of the filters that together match the file's keys, or "" after the last."""
+        return next(self._key_conditions, "")
 
     @wording_errors(_spell_control)
     def add_page(self, page: bytes) -> None:

@@ -134,7 +134,7 @@ def propose(
     if is_default:
         proposal = _add_default_words(proposal, found, is_literal=is_literal, must_have=bool(texts.analyzer))
     elif not (proposal.words or proposal.has_vectors):
-        proposal = _add_placeholder(proposal)
+        proposal = proposal.with_placeholder()
     if dynamic_texts and not proposal.words and not has_own_vectors:
         proposal = _add_any_words(proposal)
     proposal = _add_analyzers(proposal, found, texts.analyzer, dynamic_texts)
@@ -228,11 +228,6 @@ def _add_named_texts(proposal: Proposal, texts: TextColumns, names: Mapping[str,
     )
 
 
-def _add_placeholder(proposal: Proposal) -> Proposal:
-    placeholder = {find_free_name(PLACEHOLDER, proposal.fields): FieldProposal("FLOAT_VECTOR", dim=2)}
-    return msgspec.structs.replace(proposal, fields=proposal.fields | placeholder)
-
-
 def _add_default_words(proposal: Proposal, found: SurveyResult, *, is_literal: bool, must_have: bool) -> Proposal:
     """Choose the main text field, if there is one.
 
@@ -256,7 +251,7 @@ def _add_default_words(proposal: Proposal, found: SurveyResult, *, is_literal: b
     main = max(short, key=lambda name: (name in others, measure_wordiness(strings[name].sample)), default="")
     if not main and (must_have or not proposal.has_vectors):
         main = _choose_text_field(others)
-    return msgspec.structs.replace(proposal if proposal.has_vectors else _add_placeholder(proposal), words=main)
+    return msgspec.structs.replace(proposal if proposal.has_vectors else proposal.with_placeholder(), words=main)
 
 
 def _add_any_words(proposal: Proposal) -> Proposal:

@@ -112,6 +112,11 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Whether it has the field `PLACEHOLDER`."""
         return any(field.dim and name.rstrip("_") == PLACEHOLDER for name, field in self.fields.items())
 
+    def with_placeholder(self) -> Proposal:
+        """Return the proposal with the field `PLACEHOLDER`."""
+        placeholder = {find_free_name(PLACEHOLDER, self.fields): FieldProposal("FLOAT_VECTOR", dim=2)}
+        return msgspec.structs.replace(self, fields=self.fields | placeholder)
+
     def without_words(self) -> Proposal:
         """Return the proposal without full-text search."""
         return msgspec.structs.replace(self, words="", more_words={}, extra_words={})

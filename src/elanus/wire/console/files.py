@@ -12,7 +12,9 @@ from importlib import import_module
 from typing import Any, Final
 
 import msgspec
+import pyarrow as pa
 
+from elanus.base.counts import count_of
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.http.application import HttpResponse
@@ -20,7 +22,7 @@ from elanus.model.errors import NotPermittedError, RequestError
 from elanus.model.requests import ALL_PARTITIONS_PARAMETER, CollectionRequest, Consistency, QueryRequest, Request
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import encode
-from elanus.wire.console.jobs import Job, pages, size_bytes, started
+from elanus.wire.console.jobs import Job, pages, row_count, size_bytes, started
 from elanus.wire.console.protocol import (
     DemoEmbedBody,
     DemoQuery,
@@ -32,7 +34,14 @@ from elanus.wire.console.protocol import (
 )
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller
-from elanus.wire.rest.ddl import create_collection, drop_collection_properties, flush
+from elanus.wire.rest.ddl import (
+    create_collection,
+    create_index,
+    drop_collection,
+    drop_collection_properties,
+    flush,
+    load_collection,
+)
 from elanus.wire.rpc_spec import internal_call, needs
 from elanus.wire.rpc_table import CALLS
 
@@ -63,8 +72,8 @@ async def import_file(caller: RestCaller, body: FileBody) -> Any:
         plan = await _read(caller, job, body, is_review=False)
         if plan.review.fault_count and not body.skip_bad:
             raise RequestError(
-                f"{plan.review.fault_count:,} rows cannot be imported, so nothing was written. Fix them, change the "
-                "types, or skip invalid rows:\n" + "\n".join(plan.review.faults)
+                f"{count_of(plan.review.fault_count, 'row')} cannot be imported, so nothing was written. Fix the file, "
+                "change the types, or skip invalid rows:\n" + "\n".join(plan.review.faults)
             )
         return await _write(caller, job, plan, caller.database_of(body))
 
@@ -77,7 +86,8 @@ async def load_demo(caller: RestCaller, body: b.Body) -> Any:
     async def run(job: Job) -> ImportSummary:
         database = caller.database_of(body)
         summary = await _write(caller, job, msgspec.convert(await job.call("read_demo"), ImportPlan), database)
-        await flush(caller, b.CollectionBody(db_name=database, collection_name=summary.collection_name))
+        with suppress(NotPermittedError):  # The server then flushes the rows in its own time.
+            await flush(caller, b.CollectionBody(db_name=database, collection_name=summary.collection_name))
         return summary
 
     return await _as_importer(caller, body, "", run, mutates=True)
@@ -121,23 +131,50 @@ async def _read(caller: RestCaller, job: Job, body: FileBody, *, is_review: bool
     if not body.collection_name:
         return msgspec.convert(await job.call("read_file", body, None, is_review), ImportPlan)
     described = await caller.describe(body)
-    plan = await job.call("read_file", body, encode(described), is_review)
+    plan = msgspec.convert(await job.call("read_file", body, encode(described), is_review), ImportPlan)
     await _check_replaced(caller, job, body)
-    return msgspec.convert(plan, ImportPlan)
+    if not plan.has_keys:
+        return plan
+    may_hide_rows = described.schema.is_protected and not body.skip_rls
+    replaced_count = None if may_hide_rows else await _count_replaced(caller, job, body, described.schema.primary.name)
+    return msgspec.structs.replace(plan, review=msgspec.structs.replace(plan.review, replaced_count=replaced_count))
+
+
+async def _query_stored(
+    caller: RestCaller, body: FileBody, condition: str, names: list[str], partitions: list[str]
+) -> Any:
+    """Run a strong query in these partitions, or else in all."""
+    request = QueryRequest(
+        database=caller.database_of(body),
+        collection=body.collection_name,
+        consistency=Consistency(ConsistencyLevel.STRONG),
+        filter=condition,
+        output_fields=tuple(names),
+        partitions=tuple(partitions),
+        params={} if partitions else {ALL_PARTITIONS_PARAMETER: "True"},
+    )
+    return await caller.perform("Query", request)
+
+
+async def _count_replaced(caller: RestCaller, job: Job, body: FileBody, key: str) -> int | None:
+    """Return how many of the file's keys are stored, or None if the server refuses a query."""
+    replaced_count = 0
+    while condition := await job.call("next_key_condition"):
+        try:
+            page = await _query_stored(caller, body, condition, [key], [])
+        except ElanusError:
+            return None
+        if row_count(page):
+            replaced_count += len(pa.array(page.fields[0].column.values).unique())  # A key may have several rows.
+    return replaced_count
 
 
 async def _check_replaced(caller: RestCaller, job: Job, body: FileBody) -> None:
     """Show the job the stored rows that it asks for. Raises RequestError if they stop the import."""
     database, name = caller.database_of(body), body.collection_name
-    strong = QueryRequest(database=database, collection=name, consistency=Consistency(ConsistencyLevel.STRONG))
     while query := await job.call("next_query"):
-        condition, names, partitions = query
-        params = {} if partitions else {ALL_PARTITIONS_PARAMETER: "True"}
-        request = msgspec.structs.replace(
-            strong, filter=condition, output_fields=tuple(names), partitions=tuple(partitions), params=params
-        )
         try:
-            page = await caller.perform("Query", request)
+            page = await _query_stored(caller, body, *query)
         except ElanusError as error:
             with suppress(NotPermittedError):
                 if not await caller.perform(
@@ -149,29 +186,54 @@ async def _check_replaced(caller: RestCaller, job: Job, body: FileBody) -> None:
 
 
 async def _write(caller: RestCaller, job: Job, plan: ImportPlan, database: str) -> ImportSummary:
-    name = plan.review.proposal["collection"]
-    if plan.collection is not None:
+    """Write the rows. A new collection is dropped again if the import fails before it has any."""
+    name, new = plan.review.proposal["collection"], plan.collection
+    target = b.CollectionBody(db_name=database, collection_name=name)
+    if new is not None:
         if await caller.perform("HasCollection", CollectionRequest(database=database, collection=name)):
             raise RequestError(f"the collection {name} exists already: choose another name, or import into it")
-        await create_collection(caller, msgspec.structs.replace(plan.collection, db_name=database))
-    if plan.dropped_properties:
-        with suppress(NotPermittedError):  # Later imports then have to state the key again.
-            keys = b.PropertyKeysBody(db_name=database, collection_name=name, property_keys=plan.dropped_properties)
-            await drop_collection_properties(caller, keys)
-    described = await caller.describe(b.CollectionBody(db_name=database, collection_name=name))
-    method = "Upsert" if plan.collection is None and plan.has_keys else "Insert"
-    await job.call("begin_writes", encode(described.schema), method == "Upsert")
+        await create_collection(caller, msgspec.structs.replace(new, db_name=database, index_params=[]))
+    method = "Upsert" if new is None and plan.has_keys else "Insert"
     written = 0
     try:
+        if new is not None:
+            indexes = b.CreateIndexBody(db_name=database, collection_name=name, index_params=new.index_params)
+            await create_index(caller, indexes)
+            await load_collection(caller, target)
+        await job.call("begin_writes", encode((await caller.describe(target)).schema), method == "Upsert")
         while data := await job.call("next_write"):
             request = await caller.compute.run(partial(CALLS[method].decode, data, database))
             await caller.perform(method, request)
             written += request.row_count
     except ElanusError as error:
-        if not written:
-            raise
-        raise ElanusError(f"the import stopped after {written:,} rows were written: {error.message}") from error
-    return ImportSummary(collection_name=name, row_count=written, skipped_count=plan.review.fault_count)
+        if written:
+            raise ElanusError(
+                f"the import stopped after writing {count_of(written, 'row')}: {error.message}"
+            ) from error
+        if new is not None:
+            await _drop_unfilled(caller, target, error)
+        raise
+    if plan.dropped_properties:
+        with suppress(NotPermittedError):  # Later imports then have to state the key again.
+            keys = b.PropertyKeysBody(db_name=database, collection_name=name, property_keys=plan.dropped_properties)
+            await drop_collection_properties(caller, keys)
+    replaced_count = plan.review.replaced_count
+    return ImportSummary(
+        collection_name=name,
+        row_count=written,
+        added_count=None if replaced_count is None else written - replaced_count,
+        replaced_count=replaced_count,
+        skipped_count=plan.review.fault_count,
+    )
+
+
+async def _drop_unfilled(caller: RestCaller, target: b.CollectionBody, failure: ElanusError) -> None:
+    """Drop the collection of a failed import. Raises ElanusError, which names that failure, if it stays."""
+    try:
+        await drop_collection(caller, target)
+    except ElanusError as error:
+        leftover = f"The new collection {target.collection_name} stays: drop it before you try again"
+        raise ElanusError(f"{failure.message}. {leftover}") from error
 
 
 async def export_file(caller: RestCaller, body: FileExportBody) -> HttpResponse:

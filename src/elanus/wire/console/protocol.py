@@ -65,6 +65,7 @@ class FileReview(b.Members, frozen=True, kw_only=True):
 
     `analyzers` lists the choices for the proposal's `analyzer`, and `suggestedAnalyzers` has one for each text field.
     `guessedEncoding` is set if the review rests on that guess, which an import must confirm as its `encoding`.
+    `replacedCount` of the valid rows would replace stored ones. It is null if the caller cannot read all of those.
     """
 
     proposal: dict[str, Any]
@@ -76,13 +77,20 @@ class FileReview(b.Members, frozen=True, kw_only=True):
     analyzers: list[str] = []
     suggested_analyzers: dict[str, str] = {}
     guessed_encoding: str = ""
+    replaced_count: int | None = 0
 
 
 class ImportSummary(b.Members, frozen=True, kw_only=True):
-    """The numbers of rows that an import has written and left out."""
+    """The numbers of rows that an import has written and left out.
+
+    Of those written, `addedCount` had a new key and `replacedCount` a stored one, just before the first write. Both
+    are null if the caller cannot read all stored rows.
+    """
 
     collection_name: str
     row_count: int
+    added_count: int | None
+    replaced_count: int | None
     skipped_count: int = 0
 
 

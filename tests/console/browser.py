@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -17,6 +17,11 @@ _FLAGS = ("--disable-gpu", "--disable-quic", "--font-render-hinting=none")
 _BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 _KEEP_TOASTS = "{ const set = setTimeout; window.setTimeout = (run, ms) => ms > 3000 ? 0 : set(run, ms); }"
 """Drops long timers, so that a slow machine cannot miss a message that would disappear."""
+_FILES = """texts => {
+  const data = new DataTransfer();
+  for (const [name, text] of Object.entries(texts)) data.items.add(new File([text], name));
+  return data;
+}"""
 _AXE_RUN = """async () => {
   Object.defineProperty(document, "hidden", { value: true, configurable: true }); // Live views stop updating.
   const { violations } = await axe.run({ preload: false, resultTypes: ["violations"] });
@@ -84,6 +89,10 @@ class Tab:
         self.field("Password").fill(password)
         self.button("Sign in").click()
 
+    def drop_files(self, texts: dict[str, str]) -> None:
+        """Drop files with these names and texts on the page."""
+        self.page.dispatch_event("body", "drop", {"dataTransfer": self.page.evaluate_handle(_FILES, texts)})
+
     def check_accessible(self) -> None:
         """Assert that axe-core finds no violation of WCAG 2.1 AA or of its best practices."""
         assert AXE.exists(), "run `npm install --prefix tools/console`"
@@ -93,3 +102,34 @@ class Tab:
         found = self.page.evaluate(_AXE_RUN)
         problems = [f"{one['id']}: {node['html']} {node['failureSummary']}" for one in found for node in one["nodes"]]
         assert not problems, f"{self.page.url}\n" + "\n".join(problems[:10])
+
+
+OpenTab = Callable[..., Tab]
+
+
+def keys_shown(tab: Tab, container: str = "tbody") -> list[str]:
+    tab.settle()
+    return list(tab.page.locator(f"{container} .link").evaluate_all("links => links.map(link => link.dataset.key)"))
+
+
+def go_to(tab: Tab, name: str) -> None:
+    """Click a link of the navigation or a collection's tab, and wait for the view."""
+    link = tab.page.get_by_role("navigation").get_by_role("link", name=name, exact=True)
+    link.click()
+    expect(link).to_have_attribute("aria-current", "page")
+    tab.settle()
+
+
+def confirm(tab: Tab, button: str, message: str) -> None:
+    tab.button(button).click()
+    tab.shows(message)
+    tab.settle()
+
+
+def open_as(tab: Tab, login: str, view: str) -> Tab:
+    """Sign in with `USER:PASSWORD`, and wait for the view."""
+    tab.open(view)
+    tab.sign_in(*login.split(":"))
+    expect(tab.button("Sign out")).to_be_visible()
+    tab.settle()
+    return tab

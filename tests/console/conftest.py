@@ -1,13 +1,19 @@
-"""Servers for the console's tests."""
+"""Servers and a browser for the console's tests."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from tests.console.requests import READER, ROOT, rest
 from tests.support.servers import LocalServer
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser
+
+    from tests.console.browser import OpenTab
 
 SAMPLING = ("--set", "monitoring.recall_sample_ratio=1", "--set", "monitoring.recall_time_share=1")
 
@@ -42,3 +48,28 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield uri
     finally:
         server.kill()
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    from tests.console.browser import chromium  # The tests of the routes run without Playwright.
+
+    with chromium() as started:
+        yield started
+
+
+@pytest.fixture
+def open_tab(browser: Browser) -> Iterator[OpenTab]:
+    """Opens tabs, and fails the test if one has an error in the browser's console."""
+    from tests.console.browser import Tab
+
+    tabs: list[Tab] = []
+
+    def create(uri: str, **options: Any) -> Tab:
+        tabs.append(Tab(browser, uri, **options))
+        return tabs[-1]
+
+    yield create
+    for tab in tabs:
+        tab.page.context.close()
+    assert [error for tab in tabs for error in tab.errors] == []

@@ -46,6 +46,25 @@ def rest(uri: str, route: str, body: Any = None, token: str = "") -> Any:
     return response.get("data")
 
 
+def create(uri: str, name: str, fields: dict[str, dict[str, Any]], rows: list[Any], **schema: Any) -> None:
+    """Create a collection with an integer key, a vector and these fields, and insert the rows."""
+    fixed = {
+        "id": {"dataType": "Int64", "isPrimary": True},
+        "vector": {"dataType": "FloatVector", "elementTypeParams": {"dim": 2}},
+    }
+    declared = [{"fieldName": field, **rest_of} for field, rest_of in (fixed | fields).items()]
+    indexes = [
+        {"fieldName": one["fieldName"], "indexType": "AUTOINDEX"} for one in declared if "Vector" in one["dataType"]
+    ]
+    body = {"collectionName": name, "consistencyLevel": "Strong", "indexParams": indexes}
+    rest(uri, "collections/create", body | {"schema": {"fields": declared, **schema}})
+    rest(
+        uri,
+        "entities/insert",
+        {"collectionName": name, "data": [{"vector": [1, n], **row} for n, row in enumerate(rows)]},
+    )
+
+
 @contextmanager
 def console_command(*words: str) -> Iterator[tuple[str, str]]:
     """Run an `elanus` command until it prints the console's link. Yield the link's origin and its fragment."""

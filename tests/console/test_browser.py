@@ -10,14 +10,14 @@ import random
 import re
 import subprocess
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, expect
+from playwright.sync_api import expect
 from tools.tiny_models import write_lookup
 from tools.tiny_pdf import write_pdf
 
@@ -25,73 +25,14 @@ import elanus
 from elanus.app.cli import main as run_command
 from tests.cluster.local import Up
 from tests.cluster.test_proxies import process_of
-from tests.console.browser import Tab, chromium
-from tests.console.requests import READER, ROOT, console_command, rest
+from tests.console.browser import OpenTab, confirm, go_to, keys_shown
+from tests.console.requests import READER, ROOT, console_command, create, rest
 from tests.support.servers import LocalServer
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.extended, pytest.mark.long]
 
-OpenTab = Callable[..., Tab]
 MARKUP = '<img src=x onerror="window.injected=1"><b>bold</b>'
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with chromium() as started:
-        yield started
-
-
-@pytest.fixture
-def open_tab(browser: Browser) -> Iterator[OpenTab]:
-    tabs: list[Tab] = []
-
-    def create(uri: str, **options: Any) -> Tab:
-        tabs.append(Tab(browser, uri, **options))
-        return tabs[-1]
-
-    yield create
-    for tab in tabs:
-        tab.page.context.close()
-    assert [error for tab in tabs for error in tab.errors] == []
-
-
-def create(uri: str, name: str, fields: dict[str, dict[str, Any]], rows: list[Any], **schema: Any) -> None:
-    """Create a collection with an integer key, a vector and these fields, and insert the rows."""
-    fixed = {
-        "id": {"dataType": "Int64", "isPrimary": True},
-        "vector": {"dataType": "FloatVector", "elementTypeParams": {"dim": 2}},
-    }
-    declared = [{"fieldName": field, **rest_of} for field, rest_of in (fixed | fields).items()]
-    indexes = [
-        {"fieldName": one["fieldName"], "indexType": "AUTOINDEX"} for one in declared if "Vector" in one["dataType"]
-    ]
-    body = {"collectionName": name, "consistencyLevel": "Strong", "indexParams": indexes}
-    rest(uri, "collections/create", body | {"schema": {"fields": declared, **schema}})
-    rest(
-        uri,
-        "entities/insert",
-        {"collectionName": name, "data": [{"vector": [1, n], **row} for n, row in enumerate(rows)]},
-    )
-
-
-def keys_shown(tab: Tab, container: str = "tbody") -> list[str]:
-    tab.settle()
-    return list(tab.page.locator(f"{container} .link").evaluate_all("links => links.map(link => link.dataset.key)"))
-
-
-def go_to(tab: Tab, name: str) -> None:
-    """Click a link of the navigation or a collection's tab, and wait for the view."""
-    link = tab.page.get_by_role("navigation").get_by_role("link", name=name, exact=True)
-    link.click()
-    expect(link).to_have_attribute("aria-current", "page")
-    tab.settle()
-
-
-def confirm(tab: Tab, button: str, message: str) -> None:
-    tab.button(button).click()
-    tab.shows(message)
-    tab.settle()
 
 
 def test_from_an_empty_store_to_an_import_a_search_and_the_map(
@@ -107,11 +48,7 @@ def test_from_an_empty_store_to_an_import_a_search_and_the_map(
     lines = [
         f"{key},{1950 + key % 70},{['scifi', 'crime', 'food'][key % 3]},A {topics[key % 3]} {key}" for key in range(120)
     ]
-    dropped = page.evaluate_handle(
-        "text => { const data = new DataTransfer(); data.items.add(new File([text], 'My films.csv')); return data; }",
-        "\n".join(["Id,Year,Genre,Plot", *lines]),
-    )
-    page.dispatch_event("body", "drop", {"dataTransfer": dropped})
+    tab.drop_files({"My films.csv": "\n".join(["Id,Year,Genre,Plot", *lines])})
     expect(tab.field("Collection")).to_have_value("my_films")
     expect(tab.field("Analyzer")).to_have_value("english")
     tab.check_accessible()
@@ -296,33 +233,6 @@ def test_users_text_stays_text_and_long_ids_are_exact(uri: str, open_tab: OpenTa
     assert (edited[MARKUP], edited["half"]) == (MARKUP, other["half"]), "the other fields are unchanged"
 
 
-def test_typos_are_corrected_unless_the_user_declines(uri: str, open_tab: OpenTab) -> None:
-    rows = [{"id": 1, "text": "A kestrel hovers over the field"}, {"id": 2, "text": "An owl sleeps in the barn"}]
-    with closing(elanus.connect(uri)) as client:
-        elanus.import_table(client, "birds", rows, words="text", progress=False)
-        assert elanus.search_text(client, "birds", "owl")
-    tab = open_tab(uri)
-    tab.open("/collections/default/birds/search?q=kestrel")
-    tab.shows("1 hit in words")
-    expect(tab.page.get_by_text("Typos were corrected")).to_be_hidden()
-    tab.field("Query").fill("kestrle <b>")
-    tab.field("Query").press("Enter")
-    tab.shows("Typos were corrected: searched for “kestrel <b>”.")
-    expect(tab.page.locator(".hits mark")).to_have_text("kestrel")
-    tab.shows('"correct_typos": True')
-    tab.field("The id of a row that you expected").fill("1")
-    tab.button("Ask").click()
-    tab.shows("Row 1 is returned")
-    tab.check_accessible()
-    tab.page.get_by_role("link", name="Search for “kestrle <b>” instead").click()
-    tab.shows("Searched for the text as typed.")
-    tab.shows("0 hits in words")
-    tab.field("Query").press("Enter")
-    tab.shows("Searched for the text as typed.")
-    tab.page.get_by_role("link", name="Correct typos").click()
-    tab.shows("1 hit in words")
-
-
 @pytest.mark.soak
 def test_pages_show_every_row_once_in_any_order(uri: str, open_tab: OpenTab) -> None:
     choices: dict[str, list[Any]] = {
@@ -491,9 +401,10 @@ def test_a_collection_is_created_changed_and_dropped(uri: str, open_tab: OpenTab
     assert "year" in rest(uri, "indexes/list", {"collectionName": "made"})
 
     go_to(tab, "Data")
-    for action, message in (("Compact", "Started to compact"), ("Release", "This collection is not loaded")):
+    for action, message in (("Compact", "Started to compact"), ("Release…", "every search and query fails")):
         tab.button("More actions").click()
         confirm(tab, action, message)
+    confirm(tab, "Release collection", "This collection is not loaded")
     confirm(tab, "Load it", "No rows yet")
 
     tab.open("/")
@@ -619,6 +530,7 @@ def test_a_user_with_few_privileges_sees_and_is_offered_only_those(guarded: str,
     tab.check_accessible()
     assert "Insert" in rest(guarded, "elanus/session", {}, READER)["privileges"]
     tab.button("Revoke CollectionReadWrite").click()
+    tab.button("Revoke").click()
     expect(tab.page.locator("tbody tr")).to_have_count(2)
     assert "Insert" not in rest(guarded, "elanus/session", {}, READER)["privileges"]
     tab.button("New user").click()
@@ -764,7 +676,7 @@ def test_a_cluster_with_a_killed_node(tmp_path: Path, open_tab: OpenTab) -> None
         expect(tab.page.locator(".node.down strong").get_by_text(name, exact=True)).to_be_visible()
         tab.check_accessible()
         tab.open("/collections/default/spread/map")
-        expect(tab.page.locator(".caption")).to_have_text("40 rows")
+        expect(tab.page.locator(".caption")).to_have_text(re.compile("^40 rows at "))
         tab.page.close()
     finally:
         up.end()
@@ -837,11 +749,7 @@ def test_passages_show_their_source_and_a_dropped_document_its_command(
     expect(page.locator(".hits")).to_contain_text("owl.pdf, page 2")
     tab.check_accessible()
 
-    dropped = page.evaluate_handle(
-        "name => { const data = new DataTransfer(); data.items.add(new File(['%PDF'], name)); return data; }",
-        "Ann's lease.pdf",
-    )
-    page.dispatch_event("body", "drop", {"dataTransfer": dropped})
+    tab.drop_files({"Ann's lease.pdf": "%PDF"})
     tab.shows(f"elanus import 'Ann'\\''s lease.pdf' --to {uri} --into manuals")
     tab.check_accessible()
     rest(uri, "collections/drop", {"collectionName": "manuals"})

@@ -57,7 +57,7 @@ async function show(shell, signal) {
   let content;
   try {
     const [view, rights] = await Promise.all([load?.(), rightsOn({ dbName, collectionName }, signal)]);
-    shell.setUser(rights.user);
+    shell.setUser(rights);
     content = view ? await view.render({ path, query, signal, ...rights }) : notFound();
   } catch (error) {
     content = [h("h1", "hidden", "Error"), failure(error)];

@@ -83,6 +83,15 @@ export function empty(name, title, advice, ...actions) {
 export const forbidden = (privilege) =>
   empty("lock", "You have no access to this", `Ask an administrator for the ${privilege} privilege.`);
 
+/** Return the note for every count that comes from the statistics of segments, and not from a query. */
+export const estimateNote = () =>
+  h(
+    "p",
+    "muted",
+    "These row counts are estimates. They may include deleted rows, and they include rows that a row policy hides. ",
+    "A collection's Data tab counts exactly.",
+  );
+
 export const loading = (text = "Loading…") =>
   h("div", { class: "loading", role: "status" }, h("span", "spinner"), text);
 

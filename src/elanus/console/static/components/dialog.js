@@ -1,11 +1,11 @@
 /** Modal dialogs: forms, confirmations and side panels. */
 
 /** @import {Child} from "../lib/dom.js" */
-import { messageOf } from "../lib/api.js";
-import { fill, h, uniqueId } from "../lib/dom.js";
+/** @import {IconName} from "./icons.js" */
+import { h, uniqueId } from "../lib/dom.js";
 import { refresh } from "../lib/router.js";
-import { notice } from "./blocks.js";
 import { button, form, iconButton, input, labelled, whileBusy } from "./controls.js";
+import { showProblem } from "./problems.js";
 import { toast } from "./toast.js";
 
 /**
@@ -47,8 +47,7 @@ export function openForm({ title, content, submit, action, after = refresh, kind
       if (message) toast(message);
       after();
     } catch (error) {
-      fill(problem, notice("bad", messageOf(error)));
-      problem.scrollIntoView({ block: "nearest" });
+      showProblem(problem, error);
     }
   };
   const cancel = button("Cancel", () => dialog.close());
@@ -57,9 +56,11 @@ export function openForm({ title, content, submit, action, after = refresh, kind
   const dialog = openDialog(title, kind, body);
 }
 
+/** @typedef {Omit<FormOptions, "content"> & {warning: string, typed?: string}} Confirmation */
+
 /**
- * Ask before something is destroyed. With `typed`, the user must type that name.
- * @param {Omit<FormOptions, "content"> & {warning: string, typed?: string}} options
+ * Ask before something is destroyed or taken away. With `typed`, the user must type that name.
+ * @param {Confirmation} options
  */
 export function confirmDestroy({ warning, typed, ...options }) {
   const name = input({ required: true });
@@ -70,3 +71,10 @@ export function confirmDestroy({ warning, typed, ...options }) {
   const content = [h("p", "", warning), typed ? labelled(`Type “${typed}” to confirm`, name) : null];
   openForm({ ...options, content, action, isDestructive: true });
 }
+
+/**
+ * Create the button that removes an item of a list, after a confirmation. The title is its label too.
+ * @param {IconName} name
+ * @param {Confirmation} options
+ */
+export const removeButton = (name, options) => iconButton(name, options.title, () => confirmDestroy(options));

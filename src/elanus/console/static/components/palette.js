@@ -12,7 +12,7 @@ import { reportFailure } from "./toast.js";
 
 const MATCHES_MAX = 10;
 
-/** @param {[path: string, title: string, icon: IconName][]} sections */
+/** @param {[path: string, title: string, icon: IconName, privilege?: string][]} sections */
 export function openPalette(sections) {
   const pages = sections.map(([path, title, symbol]) => ({ title, symbol, note: "", link: href([path]) }));
   const list = h("nav", { class: "places", "aria-label": "Matches", onclick: () => dialog.close() });

@@ -1,5 +1,6 @@
 /** The frame around every view: navigation, theme and user. */
 
+/** @import {Rights} from "../lib/session.js" */
 /** @import {IconName} from "./icons.js" */
 import { ROOT } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
@@ -11,7 +12,7 @@ import { openPalette } from "./palette.js";
 
 const THEME = "elanus.theme";
 
-/** @type {[path: string, title: string, icon: IconName][]} */
+/** @type {[path: string, title: string, icon: IconName, privilege?: string][]} */
 export const SECTIONS = [
   ["", "Overview", "overview"],
   ["collections", "Collections", "collections"],
@@ -19,7 +20,7 @@ export const SECTIONS = [
   ["slow-queries", "Slow queries", "slow"],
   ["recall", "Recall", "recall"],
   ["access", "Users and roles", "users"],
-  ["settings", "Settings", "settings"],
+  ["settings", "Settings", "settings", "MonitorServer"],
 ];
 
 export const logo = () => h("img", { src: "icon.svg", alt: "", width: 26, height: 26 });
@@ -41,7 +42,8 @@ export function createShell() {
   const main = h("main", { tabindex: 0 });
   const links = SECTIONS.map(([path, title, name]) => h("a", { href: href([path]) }, icon(name), title));
   const user = h("span", "user");
-  const jump = button("Go to…", () => openPalette(SECTIONS), { icon: "search", kind: "jump" });
+  let offered = SECTIONS;
+  const jump = button("Go to…", () => openPalette(offered), { icon: "search", kind: "jump" });
   jump.append(h("kbd", "", /Mac/.test(navigator.userAgent) ? "⌘K" : "Ctrl K"));
   addEventListener("keydown", (event) => {
     if (event.key !== "k" || !(event.ctrlKey || event.metaKey) || document.querySelector("dialog")) return;
@@ -72,7 +74,11 @@ export function createShell() {
     setSection(section) {
       for (const [index, link] of links.entries()) link.ariaCurrent = SECTIONS[index][0] === section ? "page" : null;
     },
-    /** @param {string} name */
-    setUser: (name) => fill(user, name || `Version ${server.version}`),
+    /** @param {Rights} rights Show the user's name, and only the sections that the user may see. */
+    setUser({ user: name, can }) {
+      fill(user, name || `Version ${server.version}`);
+      offered = SECTIONS.filter(([, , , privilege]) => !privilege || can(privilege));
+      for (const [index, link] of links.entries()) link.hidden = !offered.includes(SECTIONS[index]);
+    },
   };
 }

@@ -1,11 +1,16 @@
 /** Calls the REST API with the user's credentials. */
 
 import { parse, stringify } from "./json.js";
+import { withTimeout } from "./tasks.js";
 
 /** The server's root, which may lie below a reverse proxy's prefix. */
 export const ROOT = new URL("../../", import.meta.url);
 /** The timeout of calls that import, export or project a collection, in seconds. */
 export const LONG_TIMEOUT_S = 3600;
+const TIMEOUT_S = 30;
+/** How much longer than a call's timeout the page waits for the server to report it. */
+const REPLY_MARGIN_S = 15;
+const ROW_WRITE = /^(entities\/(insert|upsert|delete)|elanus\/(update|undelete|files\/import))$/;
 
 /** @typedef {{signal?: AbortSignal, timeoutS?: number}} CallOptions */
 
@@ -27,6 +32,8 @@ export class ApiError extends Error {
 export const events = new EventTarget();
 
 let authorization = "";
+/** How often this page has written rows. What it has derived from rows is out of date once this changes. */
+export let writeCount = 0;
 
 /** @param {string} header The `Authorization` header of all later calls. */
 export function authorize(header) {
@@ -90,15 +97,17 @@ export async function fetchFile(route, body) {
  * @param {object} body
  * @param {CallOptions} options
  */
-async function post(route, body, { signal, timeoutS }) {
-  const headers = new Headers({ "content-type": "application/json" });
+async function post(route, body, { signal, timeoutS = TIMEOUT_S }) {
+  const headers = new Headers({ "content-type": "application/json", "request-timeout": String(timeoutS) });
   if (authorization) headers.set("authorization", authorization);
-  if (timeoutS) headers.set("request-timeout", String(timeoutS));
+  const limited = withTimeout(1000 * (timeoutS + REPLY_MARGIN_S), signal);
   try {
-    return await fetch(urlOf(route), { method: "POST", headers, body: stringify(body), signal });
+    return await fetch(urlOf(route), { method: "POST", headers, body: stringify(body), signal: limited });
   } catch (error) {
-    if (signal?.aborted) throw error;
+    if (limited.aborted) throw error;
     throw new ApiError("The server does not respond. Check that it is running, and try again.", 0);
+  } finally {
+    if (ROW_WRITE.test(route)) writeCount++;
   }
 }
 
@@ -121,5 +130,8 @@ export function isAbort(error) {
 
 /** @param {unknown} error */
 export function messageOf(error) {
+  if (error instanceof DOMException && error.name === "TimeoutError") {
+    return "The server did not respond in time. Check that it is running. It may still carry out the request.";
+  }
   return error instanceof Error ? error.message : String(error);
 }

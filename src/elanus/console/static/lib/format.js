@@ -46,6 +46,9 @@ export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 /** @param {number} ms Unix time. */
 export const dateTime = (ms) => new Date(ms).toLocaleString("sv-SE");
 
+/** @param {string} time An ISO 8601 time. */
+export const localTime = (time) => dateTime(Date.parse(time));
+
 /** @param {string} name A name such as `vector_search`. */
 export const sentenceCase = (name) => name.charAt(0).toUpperCase() + name.slice(1).replaceAll("_", " ");
 

@@ -5,12 +5,20 @@
 
 /** @type {Map<string, Viewer>} */
 const viewers = new Map();
+let fixedPrincipal = "";
+
+/** @param {string} principal The one that the user's token is for, or empty if the user may choose. */
+export function fixPrincipal(principal) {
+  fixedPrincipal = principal;
+}
+
+export const isPrincipalFixed = () => fixedPrincipal !== "";
 
 /** @param {Names} names */
 const keyOf = ({ dbName, collectionName }) => `${dbName}.${collectionName}`;
 
-/** @param {Names} names */
-export const viewerOf = (names) => viewers.get(keyOf(names));
+/** @type {(names: Names) => Viewer | undefined} */
+export const viewerOf = (names) => (fixedPrincipal ? { rlsPrincipal: fixedPrincipal } : viewers.get(keyOf(names)));
 
 /**
  * @param {Names} names

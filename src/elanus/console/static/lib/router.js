@@ -33,13 +33,13 @@ export function href(path, query = {}) {
 }
 
 /**
- * Return the link to a tab of a collection.
+ * Return the link to a tab of a collection, by default to the first that the user may see.
  * @param {{dbName: string, collectionName: string}} target
  * @param {string} [tab]
  * @param {Query} [query]
  */
-export function collectionHref(target, tab = "data", query = {}) {
-  return href(["collections", target.dbName, target.collectionName, tab], query);
+export function collectionHref(target, tab = "", query = {}) {
+  return href(["collections", target.dbName, target.collectionName, tab].filter(Boolean), query);
 }
 
 /** @param {string} link Go to this link, or render it again if it is the current one. */

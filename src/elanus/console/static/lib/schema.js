@@ -89,6 +89,11 @@ export const isSortable = (field) => isNumber(field) || /^(VarChar|Bool|Timestam
 /** @param {Field} field The term weights of BM25 cannot be read. */
 export const isReadable = (field) => field.source?.kind !== "BM25";
 
+/** @param {Field} field Return whether it is the vector of zeros that an import gives a table without one. */
+export const isPlaceholder = (field) => /^no_vector_*$/.test(field.name) && isDense(field);
+/** @param {Field} field Return how many numbers a value of this dense field has. */
+export const lengthOf = (field) => Number(field.params.dim) / (field.type === "BinaryVector" ? 8 : 1);
+
 /** @param {NonNullable<Field["source"]>} source Return a label such as `BM25 of title, plot`. */
 export function sourceLabel({ kind, input, inputs }) {
   const names = inputs.length > INPUTS_SHOWN ? `${input} and ${inputs.length - 1} more` : inputs.join(", ");
@@ -101,9 +106,8 @@ export const isWritable = (field) => !field.source && !(field.primaryKey && fiel
 /** @param {Field} field Return a value that an insert accepts. A dense vector is random. */
 export function exampleValue(field) {
   if (isDense(field)) {
-    const length = Number(field.params.dim) / (field.type === "BinaryVector" ? 8 : 1);
     const isWhole = ["BinaryVector", "Int8Vector"].includes(field.type);
-    return Array.from({ length }, () =>
+    return Array.from({ length: lengthOf(field) }, () =>
       isWhole ? Math.floor(128 * Math.random()) : Number((Math.random() - 0.5).toFixed(2)),
     );
   }
@@ -187,6 +191,18 @@ export function parseKey(collection, text) {
   if (isText(collection.key)) return text;
   if (!/^\s*-?\d+\s*$/.test(text)) throw new Error(`${collection.key.name} is an integer, and “${text}” is not.`);
   return parse(String(BigInt(text)));
+}
+
+/**
+ * Count the matching rows exactly.
+ * @param {Target & {filter: string, exprParams?: object}} selection
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<number>}
+ */
+export async function countRows(selection, signal) {
+  const body = { ...selection, outputFields: ["count(*)"], consistencyLevel: "Strong" };
+  const [counted] = await call("entities/query", body, { signal });
+  return counted["count(*)"];
 }
 
 /**

@@ -5,8 +5,11 @@
  */
 
 import { authorize, call } from "./api.js";
+import { fixPrincipal } from "./principal.js";
 
 const STORED = "elanus.authorization";
+/** For how many databases the privileges are fetched one by one. */
+const CHECKED_DATABASES_MAX = 64;
 
 /** @type {{login: "none" | "password" | "token", version: string, store: string}} */
 export const server = { login: "none", version: "", store: "" };
@@ -70,6 +73,31 @@ export function signOut() {
  * @returns {Promise<Rights>}
  */
 export async function rightsOn(scope, signal) {
-  const { user, privileges } = await call("elanus/session", scope, { signal });
+  const { user, principal, privileges } = await call("elanus/session", scope, { signal });
+  fixPrincipal(principal ?? "");
   return { user, can: (privilege) => privileges.includes(privilege) };
+}
+
+/**
+ * Return the databases in which the user has a grant, with `default` first. Without any, that is the only one.
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<string[]>}
+ */
+export async function listDatabases(signal) {
+  /** @type {string[]} */
+  const names = await call("databases/list", {}, { signal });
+  return names.length ? names.toSorted((a, b) => Number(b === "default") - Number(a === "default")) : ["default"];
+}
+
+/**
+ * Return the databases in which the user has this privilege.
+ * @param {string} privilege
+ * @param {AbortSignal} signal
+ */
+export async function databasesWith(privilege, signal) {
+  const [names, everywhere] = await Promise.all([listDatabases(signal), rightsOn({ dbName: "*" }, signal)]);
+  if (everywhere.can(privilege)) return names;
+  const checked = names.slice(0, CHECKED_DATABASES_MAX);
+  const rights = await Promise.all(checked.map((dbName) => rightsOn({ dbName }, signal)));
+  return checked.filter((_, index) => rights[index].can(privilege));
 }

@@ -2,9 +2,10 @@
 
 /** @import {Child} from "../lib/dom.js" */
 /** @import {Context} from "../lib/router.js" */
-import { card, notice, padded, pageHeader, table } from "../components/blocks.js";
+import { card, empty, notice, padded, pageHeader, table } from "../components/blocks.js";
 import { button, iconButton, input, labelled, select } from "../components/controls.js";
-import { confirmDestroy, openForm } from "../components/dialog.js";
+import { confirmDestroy, openForm, removeButton } from "../components/dialog.js";
+import { toast } from "../components/toast.js";
 import { call } from "../lib/api.js";
 import { fill, h, uniqueId } from "../lib/dom.js";
 import { count } from "../lib/format.js";
@@ -28,9 +29,17 @@ export async function render(context) {
     ? await Promise.all(["users", "roles"].map((kind) => call(`${kind}/list`, {}, { signal })))
     : [[user], []];
   const role = query.get("role");
-  const chosen = query.get("user") ?? (user || users[0]);
-  const detail = await (role ? roleCard(context, role) : chosen ? userCard(context, chosen, roles) : null);
-  const keys = !role && chosen ? await keysCard(context, chosen) : null;
+  const chosen = query.get("user") ?? (users.includes(user) ? user : users[0]);
+  const isUnknown = mayList && !(role ? roles.includes(role) : users.includes(chosen));
+  const details = isUnknown
+    ? h(
+        "div",
+        "card",
+        empty("users", `There is no ${role ? `role ${role}` : `user ${chosen}`}`, "Choose one from the list."),
+      )
+    : await Promise.all(
+        role ? [roleCard(context, role)] : [userCard(context, chosen, roles), keysCard(context, chosen)],
+      );
   const lists = [
     namesCard("Users", "user", users, role ? "" : chosen, can("CreateOwnership") && createUser),
     mayList && namesCard("Roles", "role", roles, role, can("CreateOwnership") && createRole),
@@ -46,7 +55,7 @@ export async function render(context) {
     "page",
     pageHeader("Users and roles", "Users have roles, and roles have privileges"),
     server.login === "none" && unenforced,
-    h("div", "master-detail", h("div", "stack", lists), h("div", "stack", detail, keys)),
+    h("div", "master-detail", h("div", "stack", lists), h("div", "stack", details)),
   );
 }
 
@@ -137,7 +146,8 @@ async function userCard({ can, signal, user }, userName, allRoles) {
     openForm({
       title: `Change the password of ${userName}`,
       content: [
-        (user !== "root" || userName === user) && labelled("Current password", old),
+        (user !== "root" || userName === user) &&
+          labelled("Current password", old, userName !== user && "Only root can reset a password without it"),
         labelled("New password", fresh),
       ],
       submit: "Change password",
@@ -150,9 +160,15 @@ async function userCard({ can, signal, user }, userName, allRoles) {
   };
   /** @param {string} roleName */
   const revoke = (roleName) =>
-    iconButton("close", `Remove the role ${roleName}`, () =>
-      call("users/revoke_role", { userName, roleName }).then(refresh),
-    );
+    removeButton("close", {
+      title: `Remove the role ${roleName}`,
+      warning:
+        userName === user
+          ? "This is your own role. You lose its privileges at once, and may be unable to take it back."
+          : `${userName} loses its privileges at once.`,
+      submit: "Remove role",
+      action: () => call("users/revoke_role", { userName, roleName }).then(() => `Removed the role ${roleName}`),
+    });
   const rows = table(
     "Roles of the user",
     [
@@ -187,9 +203,12 @@ async function roleCard({ can, signal }, roleName) {
   const grants = await call("roles/describe", { roleName, dbName: "*" }, { signal });
   /** @param {Grant} grant */
   const revoke = (grant) =>
-    iconButton("close", `Revoke ${grant.privilege}`, () =>
-      call("roles/revoke_privilege", { roleName, ...grant }).then(refresh),
-    );
+    removeButton("close", {
+      title: `Revoke ${grant.privilege}`,
+      warning: `The users of ${roleName} lose this privilege on ${grant.dbName}.${grant.objectName} at once.`,
+      submit: "Revoke",
+      action: () => call("roles/revoke_privilege", { roleName, ...grant }).then(() => `Revoked ${grant.privilege}`),
+    });
   /** @param {string} name */
   const scope = (name) => (name === "*" ? h("span", "muted", "All") : name);
   const rows = table(
@@ -242,7 +261,21 @@ async function grantTo(roleName) {
         dbName: database.value,
         collectionName: collection.value,
       });
+      const absent = await findAbsent(database.value, collection.value).catch(() => "");
+      if (absent) toast(`You see no ${absent}. If that is a typing error, revoke the grant.`, "warning");
       return `Granted ${privilege.value}`;
     },
   });
+}
+
+/**
+ * Return which of a grant's names the user cannot find, or "". A grant may precede what it names, so that is no error.
+ * @param {string} dbName
+ * @param {string} collectionName
+ */
+async function findAbsent(dbName, collectionName) {
+  if (dbName === "*") return "";
+  if (dbName !== "default" && !(await call("databases/list")).includes(dbName)) return `database ${dbName}`;
+  if (collectionName === "*" || (await call("collections/has", { dbName, collectionName })).has) return "";
+  return `collection ${collectionName} in ${dbName}`;
 }

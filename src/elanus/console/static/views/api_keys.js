@@ -1,9 +1,9 @@
 /** A user's API keys. */
 
 /** @import {Context} from "../lib/router.js" */
-import { card, codeBlock, notice, padded, table } from "../components/blocks.js";
-import { button, iconButton, input, labelled, select } from "../components/controls.js";
-import { confirmDestroy, openDialog, openForm } from "../components/dialog.js";
+import { badge, card, codeBlock, notice, padded, table } from "../components/blocks.js";
+import { button, input, labelled, select } from "../components/controls.js";
+import { openDialog, openForm, removeButton } from "../components/dialog.js";
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { dateTime } from "../lib/format.js";
@@ -32,9 +32,9 @@ export async function keysCard({ can, signal, user }, userName) {
     "API keys of the user",
     [
       { title: "Key id", cell: (key) => h("code", "", key.keyId) },
-      { title: "Description", cell: (key) => key.description },
+      { title: "Description", kind: "wrap", cell: (key) => key.description },
       { title: "Created", cell: (key) => dateTime(Date.parse(key.created)) },
-      { title: "Expires", cell: (key) => (key.expires ? dateTime(Date.parse(key.expires)) : "Never") },
+      { title: "Expires", kind: "wrap", cell: expiry },
       mayChange && { title: "Actions", kind: "actions", cell: revokeButton },
     ],
     keys,
@@ -44,11 +44,17 @@ export async function keysCard({ can, signal, user }, userName) {
 }
 
 /** @param {ApiKey} key */
+function expiry({ expires }) {
+  if (!expires) return "Never";
+  return [dateTime(Date.parse(expires)), " ", Date.parse(expires) <= Date.now() && badge("Expired", "bad")];
+}
+
+/** @param {ApiKey} key */
 function revokeButton({ keyId }) {
   const title = `Revoke the key ${keyId}`;
   const action = () => call("elanus/keys/revoke", { keyId }).then(() => "Revoked the key");
   const warning = "Clients that use this key lose access at once.";
-  return iconButton("close", title, () => confirmDestroy({ title, warning, submit: "Revoke key", action }));
+  return removeButton("close", { title, warning, submit: "Revoke key", action });
 }
 
 /** @param {string} userName */

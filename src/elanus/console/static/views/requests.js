@@ -10,6 +10,7 @@ import { duration } from "../lib/format.js";
 import { parse, RawJson, stringify } from "../lib/json.js";
 import { href, navigate } from "../lib/router.js";
 import { describe, exampleValue, isDense, isText, isWritable, scalarOutputs } from "../lib/schema.js";
+import { listDatabases, rightsOn } from "../lib/session.js";
 
 /** @typedef {[title: string, route: string, body: object]} Example */
 
@@ -17,14 +18,14 @@ const RESPONSE_CHARACTERS_MAX = 200_000;
 
 /** @param {Context} context */
 export async function render({ query, signal }) {
-  const dbName = query.get("db") ?? "default";
-  /** @type {[string[], string[]]} */
-  const [databases, names] = await Promise.all([
-    call("databases/list", {}, { signal }),
-    call("collections/list", { dbName }, { signal }),
-  ]);
+  const databases = await listDatabases(signal);
+  const dbName = query.get("db") ?? databases[0];
+  /** @type {string[]} */
+  const names = await call("collections/list", { dbName }, { signal });
   const collectionName = names.find((name) => name === query.get("collection")) ?? names[0];
-  const collection = collectionName ? await describe({ dbName, collectionName }, signal) : undefined;
+  const target = { dbName, collectionName };
+  const mayDescribe = collectionName && (await rightsOn(target, signal)).can("DescribeCollection");
+  const collection = mayDescribe ? await describe(target, signal) : undefined;
   const examples = [...(collection ? examplesFor(collection) : []), ...generalExamples(dbName)];
 
   const route = input({ class: "mono", required: true, pattern: "[a-z_0-9\\/]+" });
@@ -73,7 +74,7 @@ export async function render({ query, signal }) {
   const header = pageHeader(
     "Requests",
     "Calls the REST API with your privileges. Writes take effect at once.",
-    databases.length > 1 && h("label", "inline", "Database", database),
+    databases.some((name) => name !== "default") && h("label", "inline", "Database", database),
     names.length > 0 && h("label", "inline", "Collection", chosen),
   );
   return h(

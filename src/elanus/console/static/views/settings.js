@@ -48,11 +48,16 @@ export async function render({ can, query, signal }) {
     if (list.isConnected) remember({ q: box.value, changed: changed.control.checked }, "replaceState");
   }
 
-  const onchange = () =>
-    call("elanus/log_level", { level: levels.value }).then(
-      () => toast(`The log level is ${levels.value} until the next restart`),
-      reportFailure,
-    );
+  let accepted = level;
+  async function onchange() {
+    try {
+      ({ level: accepted } = await call("elanus/log_level", { level: levels.value }));
+      toast(`The log level is ${accepted} until the next restart`);
+    } catch (error) {
+      levels.value = accepted;
+      reportFailure(error);
+    }
+  }
   const levels = select(["debug", "info", "warning", "error"], level, { disabled: !can("ConfigureServer"), onchange });
   show();
   const subtitle = "Read at startup from the configuration file, ELANUS_* variables and flags";

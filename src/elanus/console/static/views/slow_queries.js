@@ -31,8 +31,8 @@ export async function render({ signal }) {
   /** @type {{thresholdS: number, queries: SlowQuery[]}} */
   const { thresholdS, queries } = await call("elanus/slow_queries", { limit: 100 }, { signal });
   const subtitle =
-    thresholdS > 0
-      ? `Searches and queries that took more than ${duration(1000 * thresholdS)}`
+    thresholdS >= 0
+      ? `Searches and queries that took at least ${duration(1000 * thresholdS)}`
       : "The log is turned off";
   /** @param {SlowQuery} one */
   const link = (one) =>

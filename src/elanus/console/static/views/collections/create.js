@@ -3,15 +3,18 @@
 import { button, checkbox, iconButton, input, labelled, select } from "../../components/controls.js";
 import { openForm } from "../../components/dialog.js";
 import { call } from "../../lib/api.js";
+import { finishOrUndo, requireNew } from "../../lib/changes.js";
 import { h } from "../../lib/dom.js";
 import { collectionHref, navigate } from "../../lib/router.js";
+import { rightsOn } from "../../lib/session.js";
 import { fieldEditor, metricsFor } from "./field_editor.js";
 
 /** @typedef {ReturnType<typeof fieldEditor>} FieldEditor */
 
-export async function openCreateCollection() {
+/** @param {string[]} databases Those in which the user may create a collection. */
+export function openCreateCollection(databases) {
   const name = input({ required: true });
-  const database = select(await call("databases/list"), "default");
+  const database = select(databases);
   const metric = select(metricsFor("FloatVector"));
   const dynamic = checkbox("Accept fields that are not in the schema", true);
   /** @type {Set<FieldEditor>} */
@@ -32,7 +35,7 @@ export async function openCreateCollection() {
   add("id", "Int64", true);
   add("vector", "FloatVector");
 
-  const target = () => ({ dbName: database.value || "default", collectionName: name.value.trim() });
+  const target = () => ({ dbName: database.value, collectionName: name.value.trim() });
   const addField = button("Add a field", () => add("", "VarChar").focus(), { icon: "plus", kind: "small" });
   openForm({
     title: "New collection",
@@ -42,21 +45,41 @@ export async function openCreateCollection() {
         "div",
         "form-row",
         labelled("Name", name),
-        database.length > 1 && labelled("Database", database),
+        databases.some((one) => one !== "default") && labelled("Database", database),
         labelled("Metric", metric),
       ),
       h("fieldset", "", h("legend", "", "Fields; the first is the primary key"), rows, addField),
       dynamic.element,
     ],
     submit: "Create",
-    async action() {
+    action() {
       const { fields, functions, indexParams } = definition([...editors], metric.value);
       const schema = { fields, functions, enableDynamicField: dynamic.control.checked };
-      await call("collections/create", { ...target(), schema, indexParams });
-      return `Created ${name.value}`;
+      return create(target(), schema, indexParams);
     },
     after: () => navigate(collectionHref(target(), "schema")),
   });
+}
+
+/**
+ * Create a collection, and index and load it if the user may. Return the message of success.
+ * @param {{dbName: string, collectionName: string}} target
+ * @param {object} schema
+ * @param {object[]} indexParams
+ */
+async function create(target, schema, indexParams) {
+  const { dbName, collectionName } = target;
+  const { can } = await rightsOn(target);
+  await requireNew("collections", { dbName }, collectionName);
+  await call("collections/create", { ...target, schema });
+  if (!can("CreateIndex") || !can("Load"))
+    return `Created ${collectionName}. Loading it needs the privileges CreateIndex and Load.`;
+  await finishOrUndo(
+    () => call("indexes/create", { ...target, indexParams }).then(() => call("collections/load", target)),
+    () => call("collections/drop", target),
+    `${collectionName} was created, but is not loaded. Index and load it on its page, or drop it.`,
+  );
+  return `Created ${collectionName}`;
 }
 
 /**

@@ -4,8 +4,9 @@
 import { checkbox, labelled, select } from "../../components/controls.js";
 import { openForm } from "../../components/dialog.js";
 import { filterBox } from "../../components/filter_box.js";
-import { fetchFile } from "../../lib/api.js";
+import { fetchFile, messageOf } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
+import { isFilterError } from "../../lib/filter_errors.js";
 import { bytes } from "../../lib/format.js";
 import { scalarOutputs } from "../../lib/schema.js";
 
@@ -32,7 +33,12 @@ export function openExport(collection, initialFilter) {
     async action() {
       const outputFields = vectors.control.checked ? [] : scalarOutputs(collection);
       const body = { ...collection.target, format: format.value, filter: filter.value(), outputFields };
-      const file = await fetchFile("elanus/files/export", body);
+      filter.setError("");
+      const file = await fetchFile("elanus/files/export", body).catch((error) => {
+        if (!body.filter || !isFilterError(messageOf(error))) throw error;
+        filter.setError(messageOf(error));
+        throw new Error("Correct the filter, and try again.");
+      });
       const link = h("a", { href: URL.createObjectURL(file), download: `${body.collectionName}.${body.format}` });
       link.click();
       setTimeout(() => URL.revokeObjectURL(link.href), DOWNLOAD_MS_MAX);

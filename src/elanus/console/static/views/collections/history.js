@@ -1,24 +1,46 @@
-/** A collection's history: what a drop leaves to restore, the dropped collections, and the dialog that restores. */
+/** A collection's history: its snapshots, what a drop leaves to restore, and the dropped collections. */
 
 /** @import {Context} from "../../lib/router.js" */
 import { card, table } from "../../components/blocks.js";
-import { button, input, labelled } from "../../components/controls.js";
-import { openForm } from "../../components/dialog.js";
-import { toast } from "../../components/toast.js";
-import { call, LONG_TIMEOUT_S } from "../../lib/api.js";
+import { button } from "../../components/controls.js";
+import { removeButton } from "../../components/dialog.js";
+import { call } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
-import { dateTime, duration } from "../../lib/format.js";
-import { collectionHref, navigate } from "../../lib/router.js";
+import { duration, localTime } from "../../lib/format.js";
+import { databasesWith, rightsOn } from "../../lib/session.js";
+import { openRestore } from "./restore.js";
 
 /** @typedef {{dbName: string, collectionName: string}} Target */
-/** @typedef {{collectionName: string, earliest: string, latest: string, dropped: boolean, description: string, expires: string}} Range */
+/** @typedef {{collectionName: string, dropped: boolean, snapshotName: string, description: string}} Restorable */
+/** @typedef {Restorable & {earliest: string, latest: string, expires: string}} Range */
+/** @typedef {Restorable & {created: string}} Snapshot */
+/** @typedef {{historySeconds: number, ranges: Range[], snapshots: Snapshot[]}} History */
 
-const POLL_MS = 200;
-const RANGES_SHOWN = 8;
 const DATABASES_MAX = 64;
 
-/** @param {string} time */
-const local = (time) => dateTime(Date.parse(time));
+/**
+ * Fetch the history of a collection, without the snapshots of others that had its name.
+ * @param {Target} target
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<History>}
+ */
+export async function fetchHistory({ dbName, collectionName }, signal) {
+  /** @type {History} */
+  const history = await call("elanus/history", { dbName, collectionName }, { signal });
+  const snapshots = history.snapshots.filter((one) => !one.dropped && one.collectionName === collectionName);
+  return { ...history, snapshots };
+}
+
+/**
+ * Open the dialog that restores an existing collection.
+ * @param {Target} target
+ * @param {string} [snapshotName] The snapshot to propose.
+ */
+export async function offerRestore(target, snapshotName) {
+  const history = await fetchHistory(target);
+  const chosen = history.snapshots.find((one) => one.snapshotName === snapshotName);
+  openRestore(target, history, chosen);
+}
 
 /**
  * Return the sentence that says whether a drop can be undone.
@@ -27,96 +49,79 @@ const local = (time) => dateTime(Date.parse(time));
  */
 export async function undoNote(can, target) {
   // A drop must stay possible if the history cannot be listed.
-  const history = can("ListSnapshots") && (await call("elanus/history", target).catch(() => null));
-  if (!history) return "It can be undone only if the property history.seconds is set.";
-  if (!history.historySeconds) return "It cannot be undone, because the property history.seconds is not set.";
-  return `The state before the drop can be restored for ${duration(1000 * history.historySeconds)}.`;
+  const history = can("ListSnapshots") && (await fetchHistory(target).catch(() => null));
+  if (!history) return "It can be undone only if the property history.seconds is set, or from a snapshot.";
+  const { historySeconds, snapshots } = history;
+  if (historySeconds) return `The state before the drop can be restored for ${duration(1000 * historySeconds)}.`;
+  const newest = snapshots.at(-1);
+  if (newest) return `The snapshots stay and can be restored, but the newest is of ${localTime(newest.created)}.`;
+  return "It cannot be undone, because the property history.seconds is not set.";
 }
 
 /**
- * Open the dialog that restores an earlier state as a new collection.
- * @param {Target} target
- * @param {Range} [chosen] The range whose end is proposed; by default the newest.
+ * Return what can be restored of a database's dropped collections: the newest range of each, and the named snapshots.
+ * @param {string} dbName
+ * @param {AbortSignal} signal
  */
-export async function openRestore(target, chosen) {
-  /** @type {{ranges: Range[]}} */
-  const { ranges } = await call("elanus/history", target);
-  const { latest } = chosen ?? ranges.at(-1) ?? {};
-  if (!latest) return toast(`${target.collectionName} has no history yet`);
-  const proposed = local(latest).replace(" ", "T");
-  const time = input({ type: "datetime-local", step: 1, required: true, value: proposed });
-  const initial = time.value;
-  const name = input({ required: true, value: `${target.collectionName}_restored` });
-  const available = table(
-    "Available times",
-    [
-      { title: "From", cell: (one) => local(one.earliest) },
-      { title: "To", cell: (one) => (one.expires ? local(one.latest) : "now") },
-      { title: "Note", kind: "wrap muted", cell: (one) => one.description },
-    ],
-    ranges.slice(-RANGES_SHOWN),
-  );
-  openForm({
-    title: `Restore ${target.collectionName}`,
-    kind: "roomy",
-    content: [available, labelled("As of (local time)", time), labelled("New collection", name)],
-    submit: "Restore",
-    async action() {
-      // The field shows whole seconds, and the proposed time may be later within its second.
-      await restore(target, time.value === initial ? latest : new Date(time.value).toISOString(), name.value.trim());
-      return `Restored as ${name.value}`;
-    },
-    after: () => navigate(collectionHref({ dbName: target.dbName, collectionName: name.value.trim() })),
+async function listDropped(dbName, signal) {
+  /** @type {History} */
+  const history = await call("elanus/history", { dbName }, { signal });
+  const ranges = history.ranges.filter((one) => one.dropped);
+  const automatic = new Set(ranges.map((one) => one.snapshotName));
+  const snapshots = history.snapshots.filter((one) => one.dropped && !automatic.has(one.snapshotName));
+  const states = [...new Map(ranges.map((one) => [one.collectionName, one])).values(), ...snapshots];
+  if (!states.length) return [];
+  const { can } = await rightsOn({ dbName }, signal);
+  return states.map((state) => {
+    const target = { dbName, collectionName: state.collectionName };
+    /** @param {Restorable} one */
+    const isOwn = (one) => one.collectionName === state.collectionName;
+    const own = { ranges: ranges.filter(isOwn), snapshots: snapshots.filter(isOwn) };
+    const restore = () => openRestore(target, own, state);
+    const actions = [
+      can("RestoreSnapshot") && button("Restore…", restore, { kind: "small" }),
+      "created" in state && can("DropSnapshot") && dropSnapshotButton(target, state.snapshotName),
+    ];
+    return { dbName, state, actions };
   });
 }
 
 /**
  * @param {Target} target
- * @param {string} time
- * @param {string} name
+ * @param {string} snapshotName
  */
-async function restore({ dbName, collectionName }, time, name) {
-  const source = { sourceDbName: dbName, sourceCollectionName: collectionName, snapshotName: `@${time}` };
-  const body = { ...source, targetCollectionName: name };
-  const { jobId } = await call("snapshots/restore", body, { timeoutS: LONG_TIMEOUT_S });
-  for (;;) {
-    const job = await call("jobs/snapshot/describe", { dbName, jobId });
-    if (job.state === "RestoreSnapshotCompleted") return;
-    if (job.state === "RestoreSnapshotFailed") throw new Error(job.reason);
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
+export function dropSnapshotButton(target, snapshotName) {
+  return removeButton("trash", {
+    title: `Drop snapshot ${snapshotName}`,
+    warning: "The collection can no longer be restored to this state.",
+    typed: snapshotName,
+    submit: "Drop snapshot",
+    action: () => call("snapshots/drop", { ...target, snapshotName }).then(() => `Dropped ${snapshotName}`),
+  });
 }
 
 /**
  * Return the card of the dropped collections that can be restored, or null if there are none.
- * @param {Context} context
+ * @param {AbortSignal} signal
  */
-export async function droppedCard({ can, signal }) {
-  if (!can("ListSnapshots") || !can("RestoreSnapshot")) return null;
-  /** @type {string[]} */
-  const databases = await call("databases/list", {}, { signal }).catch(() => ["default"]);
-  /** @param {string} dbName */
-  const droppedIn = async (dbName) => {
-    /** @type {{ranges: Range[]}} The user may lack the privilege in this database. */
-    const { ranges } = await call("elanus/history", { dbName }, { signal }).catch(() => ({ ranges: [] }));
-    const newest = new Map(ranges.filter((one) => one.dropped).map((one) => [one.collectionName, one]));
-    return [...newest.values()].map((range) => ({ dbName, ...range }));
-  };
-  const dropped = (await Promise.all(databases.slice(0, DATABASES_MAX).map(droppedIn))).flat();
+export async function droppedCard(signal) {
+  const databases = (await databasesWith("ListSnapshots", signal)).slice(0, DATABASES_MAX);
+  // A database that has gone since must not hide the list of collections.
+  const dropped = (await Promise.all(databases.map((name) => listDropped(name, signal).catch(() => [])))).flat();
   if (!dropped.length) return null;
-  /** @param {Range & Target} one */
-  const offer = (one) =>
-    button("Restore…", () => openRestore({ dbName: one.dbName, collectionName: one.collectionName }, one), {
-      kind: "small",
-    });
+  /** @param {Range | Snapshot} state */
+  const origin = (state) =>
+    "created" in state
+      ? `The snapshot ${state.snapshotName} of ${localTime(state.created)}`
+      : `Its history until the drop at ${localTime(state.latest)}`;
   const rows = table(
     "Dropped collections",
     [
-      { title: "Name", cell: (one) => h("span", "strong", one.collectionName) },
+      { title: "Name", cell: ({ state }) => h("span", "strong", state.collectionName) },
       dropped.some((one) => one.dbName !== "default") && { title: "Database", cell: (one) => one.dbName },
-      { title: "Dropped", cell: (one) => local(one.latest) },
-      { title: "Restorable until", cell: (one) => local(one.expires) },
-      { title: "Action", cell: offer },
+      { title: "Restorable from", kind: "wrap", cell: ({ state }) => origin(state) },
+      { title: "Until", cell: ({ state }) => ("expires" in state ? localTime(state.expires) : "No limit") },
+      { title: "Actions", kind: "actions", cell: (one) => one.actions },
     ],
     dropped,
   );

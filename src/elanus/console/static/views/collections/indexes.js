@@ -2,9 +2,9 @@
 
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Collection, Field} from "../../lib/schema.js" */
-import { card, deferred, padded, progress, stateBadge, table } from "../../components/blocks.js";
-import { button, iconButton, input, labelled, select } from "../../components/controls.js";
-import { confirmDestroy, openForm } from "../../components/dialog.js";
+import { card, deferred, estimateNote, padded, progress, stateBadge, table } from "../../components/blocks.js";
+import { button, input, labelled, select } from "../../components/controls.js";
+import { openForm, removeButton } from "../../components/dialog.js";
 import { reportFailure } from "../../components/toast.js";
 import { call } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
@@ -27,6 +27,8 @@ import { metricsFor } from "./field_editor.js";
  * @property {{key: string, value: string}[]} indexParams
  */
 
+const WHOLE_DOCUMENTS = "json_cast_type=JSON";
+
 /** @param {Index} index */
 const isBuilding = (index) => ["Unissued", "InProgress"].includes(index.indexState);
 
@@ -39,7 +41,8 @@ export function indexCard({ can, signal }, collection) {
   const content = h("div");
   /** @type {Index[]} */
   let indexes = [];
-  const update = async () => {
+  /** @param {AbortSignal} signal */
+  const update = async (signal) => {
     /** @type {string[]} */
     const names = await call("indexes/list", target, { signal });
     indexes = (
@@ -48,13 +51,16 @@ export function indexCard({ can, signal }, collection) {
     const none = padded(
       h("p", "muted", "No indexes. Every vector field needs one before the collection can be loaded."),
     );
-    fill(content, indexes.length ? indexTable(collection, indexes, can("DropIndex")) : none);
+    fill(
+      content,
+      indexes.length ? [indexTable(collection, indexes, can("DropIndex")), h("footer", "", estimateNote())] : none,
+    );
   };
-  poll(signal, 2000, async () => (indexes.some(isBuilding) ? update() : undefined), reportFailure);
+  poll(signal, 2000, async (step) => (indexes.some(isBuilding) ? update(step) : undefined), reportFailure);
   const create =
     can("CreateIndex") &&
     button("Create index", () => createIndex(collection, indexes), { icon: "plus", kind: "small" });
-  return card("Indexes", create, deferred(update().then(() => content)));
+  return card("Indexes", create, deferred(update(signal).then(() => content)));
 }
 
 /**
@@ -65,14 +71,12 @@ export function indexCard({ can, signal }, collection) {
 function indexTable({ target }, indexes, canDrop) {
   /** @param {Index} index */
   const dropButton = ({ indexName }) =>
-    iconButton("trash", `Drop index ${indexName}`, () =>
-      confirmDestroy({
-        title: `Drop index ${indexName}`,
-        warning: "The rows stay. A vector index can be dropped only while the collection is released.",
-        submit: "Drop index",
-        action: () => call("indexes/drop", { ...target, indexName }).then(() => `Dropped ${indexName}`),
-      }),
-    );
+    removeButton("trash", {
+      title: `Drop index ${indexName}`,
+      warning: "The rows stay. A vector index can be dropped only while the collection is released.",
+      submit: "Drop index",
+      action: () => call("indexes/drop", { ...target, indexName }).then(() => `Dropped ${indexName}`),
+    });
   /** @param {Index} index */
   const params = (index) => {
     const { index_type, metric_type, params: nested = "{}", ...flat } = fromPairs(index.indexParams);
@@ -132,6 +136,7 @@ function createIndex({ target, fields }, existing) {
   const [type, metric] = [select([]), select([])];
   const metricField = labelled("Metric", metric);
   const params = input({ placeholder: "M=16, efConstruction=200" });
+  const hint = h("span");
 
   function update() {
     const chosen = fields[field.selectedIndex];
@@ -140,6 +145,14 @@ function createIndex({ target, fields }, existing) {
     fill(metric, [...select(isVector(chosen) ? metrics : []).options]);
     type.selectedIndex = metric.selectedIndex = 0;
     metricField.hidden = !isVector(chosen);
+    const isJson = chosen.type === "JSON";
+    if (["", WHOLE_DOCUMENTS].includes(params.value)) params.value = isJson ? WHOLE_DOCUMENTS : "";
+    fill(
+      hint,
+      isJson
+        ? "A JSON field needs json_cast_type: JSON for whole documents, or DOUBLE, VARCHAR or BOOL with a json_path."
+        : "Optional. AUTOINDEX chooses the type and its parameters.",
+    );
   }
 
   update();
@@ -148,7 +161,7 @@ function createIndex({ target, fields }, existing) {
     content: [
       labelled("Field", field),
       h("div", "form-row", labelled("Type", type), metricField),
-      labelled("Parameters", params, "Optional. AUTOINDEX chooses the type and its parameters."),
+      labelled("Parameters", params, hint),
     ],
     submit: "Create index",
     async action() {
@@ -158,7 +171,10 @@ function createIndex({ target, fields }, existing) {
         metricType: metric.value,
         params: parseParams(params.value),
       };
+      const countIndexes = async () => (await call("indexes/list", target)).length;
+      const before = await countIndexes();
       await call("indexes/create", { ...target, indexParams: [index] });
+      if ((await countIndexes()) === before) throw new Error(`${field.value} has this index already.`);
       return `Building an index on ${field.value}`;
     },
   });

@@ -3,13 +3,14 @@
 /** @import {Column} from "../../components/blocks.js" */
 /** @import {Context} from "../../lib/router.js" */
 /** @import {CollectionStatus, Status} from "../../lib/status.js" */
-import { empty, failure, pageHeader, stateBadge, table } from "../../components/blocks.js";
+import { empty, estimateNote, failure, pageHeader, stateBadge, table } from "../../components/blocks.js";
 import { button, iconButton, input, menu } from "../../components/controls.js";
 import { icon } from "../../components/icons.js";
 import { isAbort } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { bytes, count, counted, percent, sentenceCase } from "../../lib/format.js";
 import { collectionHref, navigate, remember } from "../../lib/router.js";
+import { databasesWith } from "../../lib/session.js";
 import { fetchStatus } from "../../lib/status.js";
 import { latest } from "../../lib/tasks.js";
 import { openCreateCollection } from "./create.js";
@@ -24,15 +25,15 @@ const ORDERS = ["name", "database", "state", "rows", "segments", "indexed", "siz
 /** @param {CollectionStatus} collection */
 const linkTo = (collection) => collectionHref({ dbName: collection.database, collectionName: collection.name });
 
-/** @param {CollectionStatus} collection */
+/** @param {CollectionStatus} collection Small segments get no index, so they count as up to date. */
 function indexedShare({ indexedRows, unindexedRows }) {
-  const sealedRows = indexedRows + unindexedRows;
-  return sealedRows ? percent(indexedRows / sealedRows) : "–";
+  if (unindexedRows) return percent(indexedRows / (indexedRows + unindexedRows));
+  return indexedRows ? "Up to date" : "–";
 }
 
 /** @param {Context} context */
 export async function render(context) {
-  const { query, can } = context;
+  const { query, signal } = context;
   const order = { sort: ORDERS.find((key) => key === query.get("sort")) ?? "name", desc: query.has("desc") };
   let offset = 0;
   const box = input({
@@ -42,7 +43,7 @@ export async function render(context) {
     oninput: () => load(0),
   });
   const list = h("div");
-  const nextSignal = latest(context.signal);
+  const nextSignal = latest(signal);
 
   /** Fetch one collection more than a page, if there is a next one. */
   async function fetchPage() {
@@ -113,16 +114,28 @@ export async function render(context) {
     fill(list, [table("Collections", columns, rows, (one) => navigate(linkTo(one))), footer]);
   }
 
-  const [first, dropped] = await Promise.all([fetchPage(), droppedCard(context)]);
+  const [first, dropped, creatable] = await Promise.all([
+    fetchPage(),
+    droppedCard(signal),
+    databasesWith("CreateCollection", signal),
+  ]);
   const { totals } = first;
-  if (!totals.collections) return h("div", "page", pageHeader("Collections", null), dropped, welcome(context));
+  if (!totals.collections) return h("div", "page", pageHeader("Collections", null), dropped, welcome(creatable));
   show(first);
-  const actions = can("CreateCollection") && [
-    menu("More", [button("Load the demo data", loadDemo, { icon: "play" })]),
+  const actions = creatable.length > 0 && [
+    menu("More", [button("Load the demo data", () => loadDemo(creatable[0]), { icon: "play" })]),
     h("a", { class: "button", href: "#/import" }, icon("upload"), "Import a file"),
-    button("New collection", openCreateCollection, { kind: "primary", icon: "plus" }),
+    button("New collection", () => openCreateCollection(creatable), { kind: "primary", icon: "plus" }),
   ];
-  const summary = `${counted(totals.collections, "collection")} · ${counted(totals.rows, "row")} · ${bytes(totals.diskBytes)}`;
+  const summary = `${counted(totals.collections, "collection")} · about ${counted(totals.rows, "row")} · ${bytes(totals.diskBytes)}`;
   const finder = h("div", "with-icon finder", icon("search"), box);
-  return h("div", "page", pageHeader("Collections", summary, actions), finder, h("div", "card", list), dropped);
+  return h(
+    "div",
+    "page",
+    pageHeader("Collections", summary, actions),
+    finder,
+    h("div", "card", list),
+    estimateNote(),
+    dropped,
+  );
 }

@@ -4,7 +4,7 @@
 /** @import {Child} from "../../lib/dom.js" */
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Collection} from "../../lib/schema.js" */
-import { empty, failure, forbidden, loading, stateBadge } from "../../components/blocks.js";
+import { empty, failure, forbidden, loading, pageHeader, stateBadge } from "../../components/blocks.js";
 import { button, menu } from "../../components/controls.js";
 import { confirmDestroy } from "../../components/dialog.js";
 import { icon } from "../../components/icons.js";
@@ -16,7 +16,7 @@ import { collectionHref, current, href, navigate, refresh } from "../../lib/rout
 import { describe, isVector } from "../../lib/schema.js";
 import { poll } from "../../lib/tasks.js";
 import { openExport } from "./export.js";
-import { openRestore, undoNote } from "./history.js";
+import { offerRestore, undoNote } from "./history.js";
 import * as policies from "./policies.js";
 
 /**
@@ -44,19 +44,40 @@ const STATES = {
   LoadStateLoading: ["Loading", "warn"],
   LoadStateNotLoad: ["Released", ""],
 };
+/** @type {[string, string]} */
+const PARTLY_LOADED = ["Partly loaded", "warn"];
 
 /** @param {Context} context */
 export async function render(context) {
   const [, dbName, collectionName, name] = context.path;
-  const tab = TABS.find((one) => one.name === name) ?? TABS[0];
+  const offered = TABS.filter((one) => context.can(one.privilege));
+  if (!context.can("DescribeCollection")) {
+    return h("div", "page", pageHeader(collectionName, null), forbidden("DescribeCollection"));
+  }
+  const tab = TABS.find((one) => one.name === name) ?? offered[0];
   const [collection] = await Promise.all([describe({ dbName, collectionName }, context.signal), tab.load()]);
-  const links = TABS.map((one) => {
+  const links = offered.map((one) => {
     const attributes = { href: collectionHref(collection.target, one.name), "aria-current": one === tab && "page" };
     return h("a", attributes, icon(one.name), one.title);
   });
-  const body = await content(context, collection, tab).catch(failure);
+  const [body, isPartlyLoaded] = await Promise.all([
+    content(context, collection, tab).catch(failure),
+    hasReleasedPartition(context, collection).catch(() => false),
+  ]);
   const tabs = h("nav", { class: "tabs", "aria-label": "Collection" }, links);
-  return h("div", `page ${tab.name}-tab`, header(context, collection), tabs, body);
+  return h("div", `page ${tab.name}-tab`, header(context, collection, tab, isPartlyLoaded), tabs, body);
+}
+
+/**
+ * Return whether a collection that counts as loaded leaves a partition out of its reads.
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+async function hasReleasedPartition({ can, signal }, { target, described }) {
+  if (described.load !== "LoadStateLoaded" || described.partitionsNum < 2 || !can("ShowPartitions")) return false;
+  const partitionNames = await call("partitions/list", target, { signal });
+  const { loadState } = await call("collections/get_load_state", { ...target, partitionNames }, { signal });
+  return loadState === "LoadStateNotLoad";
 }
 
 /**
@@ -68,8 +89,9 @@ async function content(context, collection, tab) {
   const { load } = collection.described;
   if (!context.can(tab.privilege)) return forbidden(tab.privilege);
   if (load === "LoadStateLoading") {
-    const check = async () => {
-      const { loadState } = await call("collections/get_load_state", collection.target, { signal: context.signal });
+    /** @param {AbortSignal} signal */
+    const check = async (signal) => {
+      const { loadState } = await call("collections/get_load_state", collection.target, { signal });
       const isInUse = document.querySelector("dialog[open], .menu:popover-open"); // A refresh would close it.
       if (loadState !== load && !isInUse) refresh();
     };
@@ -119,8 +141,10 @@ async function act({ target }, route, done) {
 /**
  * @param {Context} context
  * @param {Collection} collection
+ * @param {Tab} tab
+ * @param {boolean} isPartlyLoaded
  */
-function header({ can }, collection) {
+function header({ can }, collection, tab, isPartlyLoaded) {
   const { target, described, fields } = collection;
   const isReleased = described.load === "LoadStateNotLoad";
   const drop = async () =>
@@ -132,22 +156,32 @@ function header({ can }, collection) {
       action: () => call("collections/drop", target).then(() => `Dropped ${target.collectionName}`),
       after: () => navigate("#/collections"),
     });
+  const release = () =>
+    confirmDestroy({
+      title: `Release ${target.collectionName}`,
+      warning: "The rows stay, but every search and query fails until the collection is loaded again.",
+      submit: "Release collection",
+      action: () =>
+        call("collections/release", target, { timeoutS: LONG_TIMEOUT_S }).then(
+          () => `Released ${target.collectionName}`,
+        ),
+    });
+  // The map's URL also has the filter of the search whose hits it pins.
+  const shownFilter = () => current().query.get(tab.name === "map" ? "only" : "filter") ?? "";
   const importing = href(["import"], { db: target.dbName, into: target.collectionName });
   const actions = [
     can("Insert") && h("a", { class: "button", href: importing }, icon("upload"), "Import"),
-    can("Query") &&
-      !isReleased &&
-      button("Export", () => openExport(collection, current().query.get("filter") ?? ""), { icon: "download" }),
+    can("Query") && !isReleased && button("Export", () => openExport(collection, shownFilter()), { icon: "download" }),
     menu("More actions", [
-      can("Load") && isReleased && button("Load", () => act(collection, "load", "Loading")),
-      can("Release") && !isReleased && button("Release", () => act(collection, "release", "Released")),
+      can("Load") && (isReleased || isPartlyLoaded) && button("Load", () => act(collection, "load", "Loading")),
+      can("Release") && !isReleased && button("Release…", release),
       can("Flush") && button("Flush", () => act(collection, "flush", "Flushed")),
       can("Compaction") && button("Compact", () => act(collection, "compact", "Started to compact")),
-      can("ListSnapshots") && can("RestoreSnapshot") && button("Restore…", () => openRestore(target)),
+      can("ListSnapshots") && can("RestoreSnapshot") && button("Restore…", () => offerRestore(target)),
       can("DropCollection") && button("Drop…", drop, { kind: "destructive" }),
     ]),
   ];
-  const state = STATES[described.load];
+  const state = isPartlyLoaded ? PARTLY_LOADED : STATES[described.load];
   const summary = [
     target.dbName !== "default" && `Database ${target.dbName}`,
     described.description,

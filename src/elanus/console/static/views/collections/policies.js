@@ -4,13 +4,16 @@
 /** @import {Collection, Target} from "../../lib/schema.js" */
 import { badge, card, empty, notice, padded, table } from "../../components/blocks.js";
 import { button, checkbox, form, iconButton, input, labelled, select } from "../../components/controls.js";
-import { confirmDestroy, openForm } from "../../components/dialog.js";
+import { confirmDestroy, openForm, removeButton } from "../../components/dialog.js";
+import { ControlError } from "../../components/problems.js";
 import { call } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 import { count } from "../../lib/format.js";
-import { parse, stringify } from "../../lib/json.js";
-import { setViewer } from "../../lib/principal.js";
+import { stringify } from "../../lib/json.js";
+import { isPrincipalFixed, setViewer } from "../../lib/principal.js";
 import { collectionHref, navigate, refresh } from "../../lib/router.js";
+import { fromPairs } from "../../lib/schema.js";
+import { parsed } from "../../lib/typed_values.js";
 
 /**
  * @typedef {object} Policy
@@ -25,6 +28,8 @@ import { collectionHref, navigate, refresh } from "../../lib/router.js";
 const READS = ["query", "query_iterator", "search", "search_iterator", "hybrid_search"];
 const ACTIONS = [...READS, "insert", "upsert", "delete"];
 const PRINCIPALS_SHOWN = 50;
+/** The server refuses `rls.force` while the policies are off, so this property holds its value for that time. */
+const SUSPENDED_FORCE = "console.suspended_rls_force";
 
 /**
  * @param {Context} context
@@ -48,22 +53,37 @@ export async function render(context, collection) {
  * @param {Context} context
  * @param {Collection} collection
  */
-function switchCard({ can }, { target, isProtected, isForced }) {
-  const properties = { "rls.enabled": !isProtected, ...(isForced && { "rls.force": false }) };
-  const action = () =>
-    call("collections/alter_properties", { ...target, properties }).then(
-      () => `Row-level security is ${isProtected ? "off" : "on"}`,
-    );
-  const title = isProtected ? "Turn off" : "Turn on";
-  const warning = isProtected
-    ? "Every client that may read this collection will see all its rows."
-    : "Requests that name no principal will be refused, and so will those to which no policy applies.";
-  const change = () => confirmDestroy({ title: `${title} row-level security`, warning, submit: title, action });
+function switchCard({ can }, { target, isProtected, isForced, described }) {
+  const wasForced = fromPairs(described.properties)[SUSPENDED_FORCE] === "true";
+  /** @type {(label: string, warning: string, properties: object, done: string) => HTMLElement} */
+  const change = (label, warning, properties, done) => {
+    const action = () => call("collections/alter_properties", { ...target, properties }).then(() => done);
+    const ask = () => confirmDestroy({ title: `Row-level security: ${label}`, warning, submit: label, action });
+    return button(`${label}…`, ask, { kind: "small" });
+  };
+  const turnOn = change(
+    "Turn on",
+    "Requests that name no principal will be refused, and so will those to which no policy applies.",
+    { "rls.enabled": true, ...(wasForced && { "rls.force": true, [SUSPENDED_FORCE]: false }) },
+    "Row-level security is on",
+  );
+  const turnOff = change(
+    "Turn off",
+    "Every client that may read this collection will see all its rows.",
+    { "rls.enabled": false, ...((isForced || wasForced) && { "rls.force": false, [SUSPENDED_FORCE]: isForced }) },
+    "Row-level security is off",
+  );
+  const force = change(
+    isForced ? "Allow skipping" : "Forbid skipping",
+    `Users with the privilege SkipRLS will ${isForced ? "be" : "no longer be"} able to read and write all rows.`,
+    { "rls.force": !isForced },
+    `Skipping the policies is ${isForced ? "allowed" : "forbidden"}`,
+  );
   const state = isProtected
     ? `On: each request must name a principal${isForced ? ", and none may skip the policies" : " or skip the policies"}.`
-    : "Off: policies are stored, but do not apply.";
-  const control = can("CreateCollection") && can("ManageRLS") && button(`${title}…`, change, { kind: "small" });
-  return card("Row-level security", control, padded(h("p", "", state)));
+    : `Off: policies are stored, but do not apply.${wasForced ? " Turning them on here forbids skipping again." : ""}`;
+  const controls = can("CreateCollection") && can("ManageRLS") && (isProtected ? [force, turnOff] : turnOn);
+  return card("Row-level security", controls, padded(h("p", "", state)));
 }
 
 /**
@@ -75,16 +95,14 @@ function policyCard({ can }, { target, takesPolicies }, policies) {
   /** @param {Policy} policy */
   const actions = (policy) => {
     const { policyName } = policy;
-    const drop = () =>
-      confirmDestroy({
+    return [
+      iconButton("edit", `Edit ${policyName}`, () => editPolicy(target, policy)),
+      removeButton("trash", {
         title: `Drop ${policyName}`,
         warning: `Principals will ${policy.policyType === "restrictive" ? "gain" : "lose"} access to rows at once.`,
         submit: "Drop policy",
         action: () => call("elanus/row_policies/drop", { ...target, policyName }).then(() => `Dropped ${policyName}`),
-      });
-    return [
-      iconButton("edit", `Edit ${policyName}`, () => editPolicy(target, policy)),
-      iconButton("trash", `Drop ${policyName}`, drop),
+      }),
     ];
   };
   const rows = table(
@@ -174,9 +192,12 @@ async function principalCard({ can, query, signal }, target, names) {
   const tags = principalName ? Object.entries(await call("elanus/principals/get_tags", named, { signal })) : [];
   /** @param {[string, unknown]} tag */
   const remove = ([key]) =>
-    iconButton("close", `Delete the tag ${key}`, () =>
-      call("elanus/principals/delete_tags", { ...named, tagKeys: [key] }).then(refresh),
-    );
+    removeButton("close", {
+      title: `Delete the tag ${key}`,
+      warning: `The policies that use it no longer have a value for ${principalName}.`,
+      submit: "Delete tag",
+      action: () => call("elanus/principals/delete_tags", { ...named, tagKeys: [key] }).then(() => `Deleted ${key}`),
+    });
   const rows = table(
     "Tags of the principal",
     [
@@ -193,11 +214,11 @@ async function principalCard({ can, query, signal }, target, names) {
       content: [
         labelled("Principal", name),
         labelled("Tag", key),
-        labelled("Value", value, 'JSON, such as "sales", 3 or ["sales", "legal"]'),
+        labelled("Value", value, 'A text, or JSON such as 3 or ["sales", "legal"]'),
       ],
       submit: "Set",
       async action() {
-        const body = { ...target, principalName: name.value, tags: { [key.value]: parse(value.value) } };
+        const body = { ...target, principalName: name.value, tags: { [key.value]: tagValue(value) } };
         await call("elanus/principals/set_tags", body);
         return `Set ${key.value}`;
       },
@@ -212,12 +233,21 @@ async function principalCard({ can, query, signal }, target, names) {
   );
 }
 
+/** @param {HTMLInputElement} box Return its JSON value, or else its text. Throws a ControlError for broken JSON. */
+function tagValue(box) {
+  const value = parsed(box.value);
+  if (value !== undefined) return value;
+  if (/^\s*["[{]/.test(box.value)) throw new ControlError(box, 'Write the value as sales, 3 or ["sales", "legal"].');
+  return box.value;
+}
+
 /**
  * Return the buttons that choose as whom the rows of a protected collection are read and written.
  * @param {Context} context
  * @param {Collection} collection
  */
 function viewerButtons({ can, user }, { target, isForced }) {
+  if (isPrincipalFixed()) return null;
   const choose = () => {
     const isConfined = !can("ActAsPrincipal");
     const name = input({ required: true, value: target.rlsPrincipal ?? (isConfined ? user : "") });

@@ -2,40 +2,16 @@
 
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Collection, Field} from "../../lib/schema.js" */
-import { badge, card, deferred, facts, padded, table } from "../../components/blocks.js";
-import { button, iconButton, input, labelled } from "../../components/controls.js";
-import { confirmDestroy, openForm } from "../../components/dialog.js";
+import { badge, card, facts, padded, table } from "../../components/blocks.js";
+import { button } from "../../components/controls.js";
+import { openForm } from "../../components/dialog.js";
 import { plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
-import { count } from "../../lib/format.js";
 import { fromPairs, sourceLabel, typeLabel } from "../../lib/schema.js";
 import { fieldEditor } from "./field_editor.js";
-import { undoNote } from "./history.js";
 import { indexCard } from "./indexes.js";
-
-const NAMES_SHOWN = 200;
-/** The things of a collection that have only a name, with their routes and privileges. */
-const NAMED = [
-  {
-    title: "Partitions",
-    noun: "partition",
-    privileges: ["ShowPartitions", "CreatePartition", "DropPartition"],
-    warning: "This deletes all rows of the partition.",
-  },
-  {
-    title: "Aliases",
-    noun: "alias",
-    privileges: ["ListAliases", "CreateAlias", "DropAlias"],
-    warning: "Clients that use this alias will no longer find the collection.",
-  },
-  {
-    title: "Snapshots",
-    noun: "snapshot",
-    privileges: ["ListSnapshots", "CreateSnapshot", "DropSnapshot"],
-    warning: "The collection can no longer be restored to this state.",
-  },
-];
+import { namedPartCards } from "./named_parts.js";
 
 /**
  * @param {Context} context
@@ -43,9 +19,6 @@ const NAMED = [
  */
 export async function render(context, collection) {
   const { described } = collection;
-  const named = NAMED.filter((kind) => context.can(kind.privileges[0])).map((kind) =>
-    namesCard(context, collection, kind),
-  );
   /** @type {[string, string][]} */
   const properties = [
     ["Collection id", String(described.collectionID)],
@@ -54,7 +27,7 @@ export async function render(context, collection) {
   return [
     fieldCard(context, collection),
     context.can("IndexDetail") && indexCard(context, collection),
-    h("div", "columns thirds", named),
+    h("div", "columns thirds", namedPartCards(context, collection.target)),
     card("Properties", null, padded(facts(properties))),
   ];
 }
@@ -115,42 +88,4 @@ function addField({ target }) {
       return `Added ${schema.fieldName}`;
     },
   });
-}
-
-/**
- * @param {Context} context
- * @param {Collection} collection
- * @param {(typeof NAMED)[number]} kind
- */
-function namesCard({ can, signal }, { target }, { title, noun, privileges, warning }) {
-  /** @type {(verb: string, name: string) => Promise<void>} */
-  const change = (verb, name) => call(`${title.toLowerCase()}/${verb}`, { ...target, [`${noun}Name`]: name });
-  const create = () => {
-    const name = input({ required: true });
-    const action = () => change("create", name.value.trim()).then(() => `Created ${name.value}`);
-    openForm({ title: `New ${noun}`, content: [labelled("Name", name)], submit: "Create", action });
-  };
-  /** @param {string} name */
-  const item = (name) => {
-    const action = async () => {
-      // The server refuses to drop a loaded partition.
-      if (noun === "partition" && can("Release"))
-        await call("partitions/release", { ...target, partitionNames: [name] });
-      await change("drop", name);
-      return `Dropped ${name}`;
-    };
-    const typed = noun === "alias" ? "" : name;
-    const drop = async () => {
-      const text = noun === "partition" ? `${warning} ${await undoNote(can, target)}` : warning;
-      confirmDestroy({ title: `Drop ${name}`, warning: text, typed, submit: `Drop ${noun}`, action });
-    };
-    const canDrop = can(privileges[2]) && !name.startsWith("_default");
-    return h("li", "", h("span", "", name), canDrop && iconButton("trash", `Drop ${noun} ${name}`, drop));
-  };
-  const list = call(`${title.toLowerCase()}/list`, target, { signal }).then((/** @type {string[]} */ names) => {
-    if (!names.length) return padded(h("p", "muted", `No ${title.toLowerCase()}`));
-    const rest = names.length > NAMES_SHOWN && h("li", "muted", `and ${count(names.length - NAMES_SHOWN)} more`);
-    return h("ul", { class: "names", tabindex: 0, "aria-label": title }, names.slice(0, NAMES_SHOWN).map(item), rest);
-  });
-  return card(title, can(privileges[1]) && iconButton("plus", `New ${noun}`, create), deferred(list));
 }

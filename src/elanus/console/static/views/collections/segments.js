@@ -2,7 +2,7 @@
 
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Collection} from "../../lib/schema.js" */
-import { card, empty, padded, table, tile } from "../../components/blocks.js";
+import { card, empty, estimateNote, padded, table, tile } from "../../components/blocks.js";
 import { reportFailure } from "../../components/toast.js";
 import { call } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
@@ -34,16 +34,17 @@ const STATES = ["indexed", "sealed", "growing"];
 export async function render({ signal }, { target }) {
   const content = h("div", "stack");
   let shown = "";
-  const update = async () => {
+  /** @param {AbortSignal} signal */
+  const update = async (signal) => {
     /** @type {{segments: Segment[]}} */
     const { segments } = await call("elanus/segments", target, { signal });
     if (stringify(segments) === shown) return;
     shown = stringify(segments);
     segments.sort((a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state) || b.rows - a.rows);
     const none = empty("segments", "No segments yet", "The first insert starts a growing segment.");
-    fill(content, segments.length ? [totals(segments), picture(segments), list(segments)] : none);
+    fill(content, segments.length ? [totals(segments), estimateNote(), picture(segments), list(segments)] : none);
   };
-  await update();
+  await update(signal);
   poll(signal, 3000, update, reportFailure);
   return content;
 }
@@ -58,7 +59,7 @@ function totals(segments) {
     "div",
     "card tiles",
     tile("Stored rows", count(rows), `in ${counted(segments.length, "segment")}`),
-    tile("Indexed", percent(indexed / (rows || 1)), counted(indexed, "row")),
+    tile("Indexed", percent(indexed / (rows || 1)), `${counted(indexed, "row")}; small segments need no index`),
     tile(
       "Deleted",
       percent(deleted / (rows || 1)),

@@ -1,7 +1,6 @@
 /** What an empty store offers: the demo data, a file, or a new collection. */
 
 /** @import {Child} from "../../lib/dom.js" */
-/** @import {Rights} from "../../lib/session.js" */
 import { empty } from "../../components/blocks.js";
 import { button } from "../../components/controls.js";
 import { call, LONG_TIMEOUT_S } from "../../lib/api.js";
@@ -9,15 +8,15 @@ import { h } from "../../lib/dom.js";
 import { collectionHref, navigate } from "../../lib/router.js";
 import { openCreateCollection } from "./create.js";
 
-/** @param {Rights} rights */
-export function welcome({ can }) {
-  if (!can("CreateCollection")) {
+/** @param {string[]} databases Those in which the user may create a collection. */
+export function welcome(databases) {
+  if (!databases.length) {
     const advice = "Ask an administrator for access to a collection.";
     return h("div", "card", empty("collections", "No collections that you can see", advice));
   }
   /** @type {(title: string, text: string, action: Child) => HTMLElement} */
   const option = (title, text, action) => h("div", "", h("h3", "", title), h("p", "muted", text), action);
-  const demo = button("Load the demo data", loadDemo, { kind: "primary", icon: "play" });
+  const demo = button("Load the demo data", () => loadDemo(databases[0]), { kind: "primary", icon: "play" });
   const file = h("a", { class: "button", href: "#/import" }, "Import a file");
   const options = [
     option("Try it", "7,000 Debian packages with embeddings and a full-text index, ready to search.", demo),
@@ -25,14 +24,15 @@ export function welcome({ can }) {
     option(
       "Start empty",
       "Define a schema, and fill it from any Milvus client.",
-      button("New collection", openCreateCollection),
+      button("New collection", () => openCreateCollection(databases)),
     ),
   ];
   return h("section", "card welcome", h("h2", "", "This store has no collections yet"), h("div", "options", options));
 }
 
-export async function loadDemo() {
-  const { collectionName } = await call("elanus/demo/load", {}, { timeoutS: LONG_TIMEOUT_S });
+/** @param {string} dbName */
+export async function loadDemo(dbName) {
+  const { collectionName } = await call("elanus/demo/load", { dbName }, { timeoutS: LONG_TIMEOUT_S });
   const query = { q: "chess game with a strong computer opponent" };
-  navigate(collectionHref({ dbName: "default", collectionName }, "search", query));
+  navigate(collectionHref({ dbName, collectionName }, "search", query));
 }

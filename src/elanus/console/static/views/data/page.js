@@ -12,7 +12,7 @@ import { isFilterError } from "../../lib/filter_errors.js";
 import { count, counted } from "../../lib/format.js";
 import { holdsPassages, textFirst, withoutHeading } from "../../lib/passages.js";
 import { href, remember } from "../../lib/router.js";
-import { fieldsIn, isDense, isNumber, isSortable, scalarOutputs, typeLabel } from "../../lib/schema.js";
+import { countRows, fieldsIn, isDense, isNumber, isSortable, scalarOutputs, typeLabel } from "../../lib/schema.js";
 import { latest } from "../../lib/tasks.js";
 import { pageAfter } from "./paging.js";
 import { confirmDeleteRows, openRow, rowButton } from "./row.js";
@@ -43,24 +43,32 @@ export async function render(context, collection) {
   const result = h("div", "card grid-card");
   const nextSignal = latest(context.signal);
 
-  /** @param {string} [focused] A selector for the control that keeps the focus. */
+  /**
+   * Show the current page, or the last one before it that still has rows.
+   * @param {string} [focused] A selector for the control that keeps the focus.
+   * @returns {Promise<void>}
+   */
   async function load(focused) {
     const signal = nextSignal();
-    const read = { ...target, consistencyLevel: "Strong" };
     const page = {
-      ...read,
+      ...target,
+      consistencyLevel: "Strong",
       ...pageAfter(collection, order, filter, cursors.at(-1)),
       outputFields,
       limit: PAGE_ROWS + 1,
     };
     result.ariaBusy = "true";
     try {
-      const [rows, [total]] = await Promise.all([
+      const [rows, total] = await Promise.all([
         call("entities/query", page, { signal }),
-        call("entities/query", { ...read, filter, outputFields: ["count(*)"] }, { signal }),
+        countRows({ ...target, filter }, signal),
       ]);
+      if (!rows.length && cursors.length) {
+        cursors = cursors.slice(0, -1);
+        return load(focused);
+      }
       box.setError("");
-      fill(result, rows.length || cursors.length ? grid(rows, total["count(*)"]) : noRows());
+      fill(result, rows.length ? grid(rows, total) : noRows());
       if (focused) /** @type {HTMLElement | null} */ (result.querySelector(focused))?.focus();
     } catch (error) {
       if (isAbort(error)) return;

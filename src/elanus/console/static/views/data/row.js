@@ -4,16 +4,16 @@
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Collection, Field, Key, Row} from "../../lib/schema.js" */
 import { deferred } from "../../components/blocks.js";
-import { button, copyButton } from "../../components/controls.js";
+import { button, copyButton, iconButton } from "../../components/controls.js";
 import { confirmDestroy, openDialog } from "../../components/dialog.js";
 import { icon } from "../../components/icons.js";
-import { reportFailure, toast } from "../../components/toast.js";
+import { toast } from "../../components/toast.js";
 import { fullValue, plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 import { counted } from "../../lib/format.js";
 import { collectionHref, refresh } from "../../lib/router.js";
-import { fetchRow, fieldsIn, isVector, typeLabel, valueIn } from "../../lib/schema.js";
+import { countRows, fetchRow, fieldsIn, isVector, typeLabel, valueIn } from "../../lib/schema.js";
 import { openRowEditor } from "./row_editor.js";
 
 /**
@@ -42,12 +42,6 @@ export async function confirmDeleteRows({ target, key }, keys, after) {
       ({ asOf }) => asOf,
       () => "",
     );
-  /** @param {string} asOf */
-  const undo = async (asOf) => {
-    const { written } = await call("elanus/undelete", { ...body, asOf });
-    toast(`Brought back ${counted(written, "row")}`);
-    refresh();
-  };
   const outlook = (await undoTime()) ? "You can undo it right afterwards." : "It cannot be undone here.";
   confirmDestroy({
     title: `Delete ${keys.length > 1 ? rows : "this row"}`,
@@ -55,13 +49,33 @@ export async function confirmDeleteRows({ target, key }, keys, after) {
     submit: `Delete ${rows}`,
     async action() {
       const asOf = await undoTime();
-      await call("entities/delete", body);
-      const offer = button("Undo", () => undo(asOf).catch(reportFailure), { kind: "small" });
-      toast(`Deleted the ${rows}`, "check", asOf ? offer : undefined);
+      const storedCount = await countRows(body);
+      // The server counts the keys of a delete, also those that no row has.
+      const deletedCount = Math.min(storedCount, (await call("entities/delete", body)).deleteCount);
+      const rest = deletedCount < keys.length ? ` of ${keys.length}. The rest is gone already, or protected.` : "";
+      const message = `Deleted ${counted(deletedCount, "row")}${rest}`;
+      if (asOf && deletedCount) offerUndo(message, { ...body, asOf });
+      else toast(message);
       return "";
     },
     after,
   });
+}
+
+/**
+ * Report a delete. The offer to undo it stays if that fails.
+ * @param {string} message
+ * @param {object} undelete The body of that request.
+ */
+function offerUndo(message, undelete) {
+  const undo = async () => {
+    const { written } = await call("elanus/undelete", undelete);
+    shown.remove();
+    toast(`Brought back ${counted(written, "row")}`);
+    refresh();
+  };
+  const dismiss = iconButton("close", "Dismiss", () => shown.remove());
+  const shown = toast(message, "check", [button("Undo", undo, { kind: "small" }), dismiss]);
 }
 
 /**

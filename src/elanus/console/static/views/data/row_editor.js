@@ -3,6 +3,7 @@
 /** @import {Collection, Field, Key, Row} from "../../lib/schema.js" */
 import { button, checkbox, labelled } from "../../components/controls.js";
 import { openForm } from "../../components/dialog.js";
+import { ControlError } from "../../components/problems.js";
 import { plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
@@ -11,16 +12,16 @@ import {
   exampleValue,
   fieldsIn,
   isDense,
+  isPlaceholder,
   isText,
   isVector,
   isWritable,
+  lengthOf,
   parseKey,
   typeLabel,
   valueIn,
 } from "../../lib/schema.js";
-
-/** @param {Field} field Return whether its values are typed without quotes. */
-const isPlain = (field) => isText(field) || ["Geometry", "Timestamptz"].includes(field.type);
+import { isPlain, valueFault } from "../../lib/typed_values.js";
 
 /**
  * @param {Collection} collection
@@ -30,7 +31,7 @@ const isPlain = (field) => isText(field) || ["Geometry", "Timestamptz"].includes
  */
 export function openRowEditor(collection, rowKey, row, after) {
   const { key, target } = collection;
-  const fields = fieldsIn(collection, [row]).filter((field) => field !== key && !field.source);
+  const fields = fieldsIn(collection, [row]).filter((field) => field !== key && !field.source && !isPlaceholder(field));
   const editors = fields.map((field) => valueEditor(field, row));
   openForm({
     title: "Edit row",
@@ -55,7 +56,8 @@ export function openRowEditor(collection, rowKey, row, after) {
  */
 export function openRowInserter(collection, after) {
   const { key, target } = collection;
-  const fields = collection.fields.filter(isWritable);
+  const fields = collection.fields.filter((field) => isWritable(field) && !isPlaceholder(field));
+  const zeros = collection.fields.filter(isPlaceholder).map((field) => [field.name, Array(lengthOf(field)).fill(0)]);
   const editors = fields.map((field) =>
     valueEditor(field, field.nullable && !field.defaultValue ? { [field.name]: null } : {}),
   );
@@ -68,9 +70,10 @@ export function openRowInserter(collection, after) {
     async action() {
       // An untouched field gets its default, if it has one.
       const filled = editors.filter((editor, index) => editor.isChanged() || !fields[index].defaultValue);
-      const row = { ...otherFields(others.value), ...Object.fromEntries(filled.map((one) => [one.name, one.value()])) };
+      const values = [...zeros, ...filled.map((one) => [one.name, one.value()])];
+      const row = { ...otherFields(others.value), ...Object.fromEntries(values) };
       if (!key.autoId) {
-        // An insert would store a second row with the same key.
+        // An insert would replace that row, or store a second one with its key.
         const id = [parseKey(collection, isText(key) ? row[key.name] : row[key.name].text)];
         const found = await call("entities/get", {
           ...target,
@@ -127,11 +130,9 @@ function valueEditor(field, row) {
     isChanged: () => area.value !== initial || isNull.control.checked !== wasNull,
     value() {
       if (isNull.control.checked) return null;
-      try {
-        return isPlain(field) ? area.value : new RawJson(area.value);
-      } catch {
-        throw new Error(`${field.name} must be written as JSON, such as 12, true, "text" or [1, 2].`);
-      }
+      const fault = valueFault(field, area.value);
+      if (fault) throw new ControlError(area, fault);
+      return isPlain(field) ? area.value : new RawJson(area.value);
     },
   };
 }

@@ -1,5 +1,6 @@
 /** Lets the user drop a file anywhere on the page to import it. */
 
+import { toast } from "../../components/toast.js";
 import { current, href, navigate } from "../../lib/router.js";
 
 /** @type {File | undefined} */
@@ -23,9 +24,12 @@ export function acceptDroppedFiles() {
   addEventListener("dragleave", (event) => event.relatedTarget || classList.remove("dropping"));
   addEventListener("drop", (event) => {
     classList.remove("dropping");
-    dropped = event.dataTransfer?.files[0];
+    const files = event.dataTransfer?.files ?? [];
+    dropped = files[0];
     if (!dropped) return;
     event.preventDefault();
+    if (files.length > 1)
+      toast(`Only ${dropped.name} is read. Import the other files one by one afterwards.`, "warning");
     const [section, db, into] = current().path;
     navigate(section === "import" ? location.hash : href(["import"], { db, into }));
   });

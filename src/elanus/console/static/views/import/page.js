@@ -5,13 +5,14 @@
 /** @import {Review} from "./proposal.js" */
 import { empty, forbidden, loading, notice, pageHeader, progress } from "../../components/blocks.js";
 import { button, checkbox, form, input, labelled, select, whileBusy } from "../../components/controls.js";
+import { showProblem } from "../../components/problems.js";
 import { toast } from "../../components/toast.js";
 import { call, isAbort, LONG_TIMEOUT_S, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { bytes, count, counted, sum } from "../../lib/format.js";
 import { viewerOf } from "../../lib/principal.js";
 import { collectionHref, href, navigate } from "../../lib/router.js";
-import { rightsOn } from "../../lib/session.js";
+import { databasesWith, rightsOn } from "../../lib/session.js";
 import { latest, poll } from "../../lib/tasks.js";
 import { documentAdvice, isDocument } from "./documents.js";
 import { takeDroppedFile } from "./drop.js";
@@ -20,7 +21,8 @@ import { encodeFile } from "./upload.js";
 
 /** @param {Context} context */
 export async function render({ query, signal }) {
-  const scope = { dbName: query.get("db") ?? "default", collectionName: query.get("into") ?? "" };
+  const creatable = query.has("into") ? [] : await databasesWith("CreateCollection", signal);
+  const scope = { dbName: query.get("db") ?? creatable[0] ?? "default", collectionName: query.get("into") ?? "" };
   const privilege = scope.collectionName ? "Insert" : "CreateCollection";
   const title = scope.collectionName ? `Import into ${scope.collectionName}` : "Import a file";
   if (!(await rightsOn(scope, signal)).can(privilege))
@@ -76,9 +78,9 @@ export async function render({ query, signal }) {
         empty("upload", "Drop a file here", formats, button("Choose a file", choose, { kind: "primary" })),
       ),
     );
-  const databases = select(scope.collectionName ? [] : await call("databases/list", {}, { signal }), scope.dbName);
+  const databases = select(creatable, scope.dbName);
   databases.onchange = () => navigate(href(["import"], { db: databases.value }));
-  const target = databases.length > 1 && h("label", "inline", "Database", databases);
+  const target = creatable.some((name) => name !== "default") && h("label", "inline", "Database", databases);
   return h("div", "page", pageHeader(title, subtitle, target), picker, content);
 }
 
@@ -134,11 +136,13 @@ function reviewForm(request, review, signal, cancel) {
       const target = { dbName: request.dbName, collectionName: proposal.collection };
       fill(outcome, await importProgress(target, review.rowCount, AbortSignal.any([signal, running.signal])));
       const body = { ...request, proposal, skipBad: skip.control.checked };
-      const { rowCount, skippedCount } = await call("elanus/files/import", body, { timeoutS: LONG_TIMEOUT_S });
-      toast(`Imported ${counted(rowCount, "row")}${skippedCount ? ` and skipped ${count(skippedCount)}` : ""}`);
+      const summary = await call("elanus/files/import", body, { timeoutS: LONG_TIMEOUT_S }).catch((error) => {
+        throw editor.locate(error);
+      });
+      toast(describeResult(summary));
       if (!signal.aborted) navigate(collectionHref(target));
     } catch (error) {
-      fill(outcome, notice("bad", messageOf(error)));
+      showProblem(outcome, error);
       if (signal.aborted) toast(messageOf(error), "warning");
     } finally {
       running.abort();
@@ -150,10 +154,28 @@ function reviewForm(request, review, signal, cancel) {
     () => whileBusy(submit, run),
     review.notes.length > 0 && notice("info", review.notes.join("\n")),
     review.faultCount > 0 && notice("warn", invalid, h("p", "", review.faults.join("\n"))),
+    request.collectionName !== "" && effectNotice(review),
     editor.element,
     outcome,
     h("div", "row", submit, cancel, skip.element),
   );
+}
+
+/** @param {Review} review Say what the import would do to an existing collection. */
+function effectNotice({ rowCount, replacedCount }) {
+  if (replacedCount === null)
+    return notice("warn", "Stored rows with the same keys are replaced. They cannot be counted.");
+  const text = `This adds ${counted(rowCount - replacedCount, "row")} and replaces ${count(replacedCount)}.`;
+  return notice(replacedCount ? "warn" : "info", text);
+}
+
+/** @param {{rowCount: number, addedCount: number | null, replacedCount: number | null, skippedCount: number}} summary */
+function describeResult({ rowCount, addedCount, replacedCount, skippedCount }) {
+  const parts = [
+    addedCount === null ? "added or replaced" : `${count(addedCount)} added, ${count(replacedCount ?? 0)} replaced`,
+    ...(skippedCount ? [`and skipped ${count(skippedCount)}`] : []),
+  ];
+  return `Imported ${counted(rowCount, "row")}: ${parts.join(", ")}`;
 }
 
 /**
@@ -164,17 +186,19 @@ function reviewForm(request, review, signal, cancel) {
  */
 async function importProgress(target, expected, signal) {
   const { can } = await rightsOn(target, signal);
-  const stored = async () => {
-    if (!can("GetStatistics") || !(await call("collections/has", target)).has) return 0;
+  /** @param {AbortSignal} signal */
+  const stored = async (signal) => {
+    if (!can("GetStatistics") || !(await call("collections/has", target, { signal })).has) return 0;
     /** @type {{segments: {rows: number}[]}} */
     const { segments } = await call("elanus/segments", target, { signal });
     return sum(segments.map((segment) => segment.rows));
   };
-  const before = await stored();
+  const before = await stored(signal).catch(() => 0); // The import itself says what is wrong with a name.
   const bar = progress("Import", null);
   const text = h("span", "muted", "Checking the rows…");
-  const update = async () => {
-    const written = Math.min(expected, (await stored()) - before);
+  /** @param {AbortSignal} step */
+  const update = async (step) => {
+    const written = Math.min(expected, (await stored(step)) - before);
     if (written <= 0) return;
     bar.value = written / expected;
     fill(text, `${count(written)} of ${counted(expected, "row")}`);

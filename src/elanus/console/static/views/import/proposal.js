@@ -2,7 +2,9 @@
 
 import { table } from "../../components/blocks.js";
 import { input, labelled, select } from "../../components/controls.js";
+import { ControlError } from "../../components/problems.js";
 import { plainText } from "../../components/values.js";
+import { messageOf } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 
 /**
@@ -13,6 +15,7 @@ import { h } from "../../lib/dom.js";
  * @property {Record<string, string[]>} examples
  * @property {string[]} notes
  * @property {number} rowCount
+ * @property {number | null} replacedCount
  * @property {number} faultCount
  * @property {string[]} faults
  * @property {string[]} analyzers
@@ -34,7 +37,12 @@ const SCALARS = [
   "JSON",
   "GEOMETRY",
 ];
-const WITH_STRINGS = ["VARCHAR", "TEXT", "JSON", "ARRAY"];
+const TEXTS = ["VARCHAR", "TEXT"];
+const KEY_TYPES = ["INT64", "VARCHAR"];
+const NAME = /^[A-Za-z_]\w{0,254}$/;
+const NAME_FORM = "must have only ASCII letters, digits and underscores, and not begin with a digit";
+const WITH_STRINGS = [...TEXTS, "JSON", "ARRAY"];
+const MISSING_VALUE = /a value is required|the vector is missing/;
 const DENSE = ["FLOAT_VECTOR", "FLOAT16_VECTOR", "BFLOAT16_VECTOR", "INT8_VECTOR"];
 
 /**
@@ -61,7 +69,7 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
       nullable: control("Nullable:", { type: "checkbox", checked: field.nullable }),
     };
   });
-  const texts = rows.filter(({ field }) => ["VARCHAR", "TEXT"].includes(field.type)).map((row) => row.original);
+  const texts = rows.filter(({ field }) => TEXTS.includes(field.type)).map((row) => row.original);
   const words = select([["", "None"], ...texts], proposal.words);
   const embed = select([["", "None"], ...texts], proposal.embed);
   const analyzer = select(analyzers, proposal.analyzer, { disabled: !proposal.words });
@@ -94,9 +102,60 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
     rows,
   );
 
-  /** @returns {Proposal} Throws an Error if two fields have one name. */
+  /** @param {typeof rows} kept Throws a ControlError for a choice that no file could be imported with. */
+  function check(kept) {
+    /** @param {(typeof rows)[number]} row */
+    const nameOf = (row) => row.name.value.trim();
+    if (!NAME.test(name.value.trim())) throw new ControlError(name, `The collection's name ${NAME_FORM}.`);
+    for (const row of kept.filter((one) => nameOf(one) !== one.original)) {
+      const others = kept.filter((other) => other !== row);
+      if (!NAME.test(nameOf(row))) throw new ControlError(row.name, `The field name of ${row.column} ${NAME_FORM}.`);
+      if (others.map(nameOf).includes(nameOf(row))) {
+        throw new ControlError(row.name, `Two fields have the name ${nameOf(row)}. Rename one.`);
+      }
+      if (others.some((other) => other.column === nameOf(row)) && others.map(nameOf).includes(row.column)) {
+        const doubt = "A later import could not tell this file from an export, and would swap the values.";
+        throw new ControlError(row.name, `${row.column} cannot swap its name with another column. ${doubt}`);
+      }
+    }
+    for (const { key, included, type, column } of rows.filter((row) => row.key.checked)) {
+      if (!included.checked)
+        throw new ControlError(key, `The key ${column} is left out. Import it, or choose another.`);
+      if (!KEY_TYPES.includes(type.value)) {
+        throw new ControlError(type, `The key ${column} must have the type ${KEY_TYPES.join(" or ")}.`);
+      }
+    }
+    for (const choice of [words, embed].filter((one) => one.value)) {
+      if (!kept.some((row) => row.original === choice.value && TEXTS.includes(row.type.value))) {
+        throw new ControlError(
+          choice,
+          `To search ${choice.value}, import it as ${TEXTS.join(" or ")}. Or choose None.`,
+        );
+      }
+    }
+  }
+
+  /** @param {unknown} error Return the server's refusal as a ControlError, if a control can mend it. */
+  function locate(error) {
+    const message = messageOf(error);
+    /** @param {string} text */
+    const has = (text) => message.includes(text);
+    /** @param {(typeof rows)[number]} row */
+    const isMisnamed = ({ name: { value } }) =>
+      has(`field name: ${value.trim()}. `) || has(` requires ${value.trim()}, `);
+    const faulty = rows.find((row) => has(`, column ${row.column}: `));
+    const control =
+      (faulty && (MISSING_VALUE.test(message) && !faulty.key.checked ? faulty.nullable : faulty.type)) ??
+      rows.find(isMisnamed)?.name ??
+      rows.find((row) => row.key.checked && / repeats? the key /.test(message))?.key ??
+      (has(" exists already") ? name : embed.value && /\bmodel/.test(message) && embed);
+    return control && !isFixed ? new ControlError(control, message) : error;
+  }
+
+  /** @returns {Proposal} Throws a ControlError if it cannot be imported. */
   function value() {
     const kept = rows.filter((row) => row.included.checked && (row.key.checked || !row.field.auto));
+    if (!isFixed) check(kept);
     /** @param {string} original */
     const renamed = (original) => kept.find((row) => row.original === original)?.name.value.trim() ?? "";
     const entries = kept.map(({ original, field, column, type, key, nullable }) => {
@@ -108,8 +167,6 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
         { ...field, from, type: type.value, key: key.checked, nullable: nullable.checked && !isRequired },
       ];
     });
-    const edited = Object.fromEntries(entries);
-    if (Object.keys(edited).length < entries.length) throw new Error("Two fields have the same name.");
     const withText = kept.filter((row) => joined.includes(row.original) && WITH_STRINGS.includes(row.type.value));
     const extras = withText.filter((row) => row.original !== words.value).map((row) => renamed(row.original));
     const isJoined = joins.checked && renamed(words.value) && extras.length > 0;
@@ -117,7 +174,7 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
       ...proposal,
       extra_words: isJoined ? { [renamed(words.value)]: extras } : {},
       collection: name.value.trim(),
-      fields: edited,
+      fields: Object.fromEntries(entries),
       words: renamed(words.value),
       analyzer: analyzer.value,
       embed: renamed(embed.value),
@@ -129,5 +186,6 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
   return {
     element: h("div", "card", h("div", "card-body stack", h("div", "form-row", settings), joinLabel), fields),
     value,
+    locate,
   };
 }

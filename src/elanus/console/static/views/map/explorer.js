@@ -10,7 +10,8 @@ import { reportFailure } from "../../components/toast.js";
 import { plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
-import { count, counted } from "../../lib/format.js";
+import { clock, count, counted } from "../../lib/format.js";
+import { refresh } from "../../lib/router.js";
 import { scalarOutputs } from "../../lib/schema.js";
 import { latest } from "../../lib/tasks.js";
 import { openRow } from "../data/row.js";
@@ -20,7 +21,7 @@ import { MapCanvas } from "./canvas.js";
 import { categories, valuesOf } from "./colours.js";
 import { locateHits } from "./hits.js";
 
-/** @typedef {{field: string, ids: Key[], x: number[], y: number[], rowCount: number}} VectorMap */
+/** @typedef {{field: string, ids: Key[], x: number[], y: number[], rowCount: number, drawnMs: number}} VectorMap */
 
 const LISTED_MAX = 100;
 const HOVER_DELAY_MS = 80;
@@ -46,7 +47,7 @@ export function explorer(context, source, map, search) {
   let hovered = -1;
 
   /** @param {Key} key */
-  const open = (key) => openRow(context, collection, key, () => {});
+  const open = (key) => openRow(context, collection, key, refresh);
   /** @type {(points: number[], signal: AbortSignal) => Promise<Row[]>} */
   const rowsAt = (points, signal) =>
     call(
@@ -96,14 +97,13 @@ export function explorer(context, source, map, search) {
   }
 
   async function pinHits() {
-    const { hits, searched, body, pins, outsideCount, isWordsOnly } = await locateHits(source, search, map, signal);
+    const { hits, body, pins, outsideCount, isWordsOnly } = await locateHits(source, search, map, signal);
     canvas.pins = pins;
     canvas.redraw();
     const note = `${count(outsideCount)} of them are not in the sample, and are pinned to the nearest row that is.`;
-    const title = h("h2", "", `${counted(hits.length, "hit")} for “${plainText(searched, 60)}”`);
+    const title = h("h2", "", `${counted(hits.length, "hit")} for “${plainText(search.q, 60)}”`);
     return [
       h("header", "", title),
-      searched !== search.q && h("p", "hint", `Corrected from “${plainText(search.q, 60)}”.`),
       isWordsOnly && h("p", "hint", WORDS_ONLY),
       outsideCount > 0 && h("p", "hint", note),
       hitList(collection, hits, body, open),
@@ -144,7 +144,7 @@ export function explorer(context, source, map, search) {
   canvas.groups = everything;
   fill(panel, resting);
   const sampled = map.ids.length < map.rowCount ? `${count(map.ids.length)} of ` : "";
-  const caption = h("small", "caption", sampled, counted(map.rowCount, "row"));
+  const caption = h("small", "caption", sampled, counted(map.rowCount, "row"), ` at ${clock(map.drawnMs)}`);
   const stage = h("div", "stage", canvas.element, h("div", "tools", tools), caption, tooltip);
   const side = h("div", { class: "side", tabindex: 0, role: "group", "aria-label": "Legend and rows" }, legend, panel);
   return { elements: [stage, side], colourBy: (/** @type {string} */ name) => colourBy(name).catch(reportFailure) };

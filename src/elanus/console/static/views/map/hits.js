@@ -14,12 +14,7 @@ import { runSearch } from "../search/request.js";
  */
 export async function locateHits(source, search, { field, ids }, signal) {
   const { collection } = source;
-  const {
-    results: hits,
-    request,
-    searched,
-    searchedBody,
-  } = await runSearch(source, search, search.settings[0], signal);
+  const { results: hits, request } = await runSearch(source, search, search.settings[0], signal);
   const keys = hits.map((hit) => hit[collection.key.name]);
   const points = new Map(ids.map((id, point) => [id, point]));
   const outside = keys.filter((key) => !points.has(key));
@@ -28,7 +23,7 @@ export async function locateHits(source, search, { field, ids }, signal) {
     const point = points.get(nearest.get(key) ?? key);
     return point === undefined ? [] : [{ point, label: String(rank + 1) }];
   });
-  return { hits, searched, body: searchedBody, pins, outsideCount: outside.length, isWordsOnly: request.isWordsOnly };
+  return { hits, body: request.body, pins, outsideCount: outside.length, isWordsOnly: request.isWordsOnly };
 }
 
 /**

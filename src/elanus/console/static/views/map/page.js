@@ -6,13 +6,13 @@
 import { empty, failure, loading } from "../../components/blocks.js";
 import { form, iconButton, select } from "../../components/controls.js";
 import { filterBox } from "../../components/filter_box.js";
-import { call, isAbort, LONG_TIMEOUT_S, messageOf } from "../../lib/api.js";
+import { call, isAbort, LONG_TIMEOUT_S, messageOf, writeCount } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { isFilterError } from "../../lib/filter_errors.js";
 import { count } from "../../lib/format.js";
 import { stringify } from "../../lib/json.js";
 import { current, remember } from "../../lib/router.js";
-import { isNumber } from "../../lib/schema.js";
+import { countRows, isNumber } from "../../lib/schema.js";
 import { latest } from "../../lib/tasks.js";
 import { fieldsFor, readSearch, searchable } from "../search/request.js";
 import { bestColourField } from "./colours.js";
@@ -20,7 +20,10 @@ import { explorer } from "./explorer.js";
 
 const SIZES = ["2000", "10000", "25000", "50000"];
 
-/** @type {{request: string, map: VectorMap} | undefined} The last map, kept for going back and forth from searches. */
+/**
+ * The last map, kept for going back and forth from searches until this page writes rows or their number changes.
+ * @type {{request: string, map: VectorMap} | undefined}
+ */
 let cached;
 
 /** @param {Field} field Return whether it is likely a label or a measure, rather than a long text. */
@@ -32,7 +35,7 @@ const isColourable = (field) => !field.primaryKey && (isNumber(field) || ["Bool"
  */
 export async function render(context, collection) {
   const { query } = context;
-  const source = await searchable(collection);
+  const source = await searchable(collection, context);
   const vectors = fieldsFor(source, "row").map((one) => one.name);
   if (!vectors.length) return empty("map", "Nothing to map here", "The map needs a field that has one vector per row.");
   const labels = collection.fields.filter((one) => isColourable(one) && !one.params.enable_analyzer);
@@ -65,16 +68,19 @@ export async function render(context, collection) {
   async function load(isFresh = false) {
     const signal = nextSignal();
     const body = { ...collection.target, field: field.value, limit: Number(size.value), filter: filter.value() };
-    const request = stringify([body, collection.described.collectionID]);
+    const request = stringify([body, collection.described.collectionID, writeCount]);
     record();
     shown = undefined;
     filter.setError("");
     fill(content, loading("Sampling the rows, and placing similar ones together…"));
     try {
-      const known = !isFresh && cached?.request === request && cached.map;
+      const kept = !isFresh && cached?.request === request && cached.map;
+      const isCurrent =
+        kept && kept.rowCount === (await countRows({ ...collection.target, filter: body.filter }, signal));
       /** @type {VectorMap} */
-      const map = known || {
+      const map = (isCurrent && kept) || {
         field: body.field,
+        drawnMs: Date.now(),
         ...(await call("elanus/map", body, { signal, timeoutS: LONG_TIMEOUT_S })),
       };
       if (!map.ids.length) return fill(content, empty("map", "No rows to map", "Insert some, or loosen the filter."));

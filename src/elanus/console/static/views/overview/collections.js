@@ -14,13 +14,15 @@ const REFRESH_MS = 10_000;
 /** @param {CollectionStatus} collection */
 const linkTo = (collection) => collectionHref({ dbName: collection.database, collectionName: collection.name });
 
-/** @param {AbortSignal} signal */
-export function collectionsCard(signal) {
+export function collectionsCard() {
   const element = h("div", { hidden: true });
   let fetched = { total: 0, atMs: 0 };
 
-  /** @param {Status} status The newest one, without collections. */
-  async function refresh({ totals, atMs }) {
+  /**
+   * @param {Status} status The newest one, without collections.
+   * @param {AbortSignal} signal
+   */
+  async function refresh({ totals, atMs }, signal) {
     if (totals.collections === fetched.total && (!fetched.total || atMs < fetched.atMs + REFRESH_MS)) return;
     /** @type {Status} */
     const { collections } = await call(
@@ -49,7 +51,7 @@ function listCard(collections, total) {
       { title: "Name", cell: (one) => h("a", { class: "strong", href: linkTo(one) }, one.name) },
       hasDatabases && { title: "Database", cell: (one) => one.database },
       { title: "State", cell: (one) => sentenceCase(one.state) },
-      { title: "Rows", cell: (one) => count(one.rows), kind: "number" },
+      { title: "Rows", note: "estimated", cell: (one) => count(one.rows), kind: "number" },
     ],
     collections,
     (one) => navigate(linkTo(one)),

@@ -2,14 +2,13 @@
 
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Status} from "../../lib/status.js" */
-import { card, notice, padded, pageHeader, progress, stateBadge, tile } from "../../components/blocks.js";
+import { card, estimateNote, notice, padded, pageHeader, progress, stateBadge, tile } from "../../components/blocks.js";
 import { colour, lineChart, stackedBar } from "../../components/charts.js";
-import { iconButton } from "../../components/controls.js";
-import { confirmDestroy } from "../../components/dialog.js";
+import { removeButton } from "../../components/dialog.js";
 import { call, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { bytes, compact, count, counted, duration, percent, sentenceCase, sum } from "../../lib/format.js";
-import { server } from "../../lib/session.js";
+import { databasesWith, server } from "../../lib/session.js";
 import { fetchStatus, traffic } from "../../lib/status.js";
 import { poll } from "../../lib/tasks.js";
 import { welcome } from "../collections/welcome.js";
@@ -26,14 +25,14 @@ const ATTENTION = ["Needs attention", "warn"];
 const MODES = { embedded: "Embedded store", standalone: "Standalone server", cluster: "Cluster" };
 
 /** @param {Context} context */
-export async function render(context) {
-  const first = await fetchOverview(context.signal);
+export async function render({ signal }) {
+  const [first, creatable] = await Promise.all([fetchOverview(signal), databasesWith("CreateCollection", signal)]);
   const health = h("div", { role: "status" });
   const problem = h("div");
-  const start = welcome(context);
+  const start = welcome(creatable);
   const warnings = h("div", "stack");
-  const collections = collectionsCard(context.signal);
-  await collections.refresh(first);
+  const collections = collectionsCard();
+  await collections.refresh(first, signal);
   const live = h("div", "stack");
   /** @param {Status} status */
   const show = (status) => {
@@ -51,12 +50,13 @@ export async function render(context) {
     fill(health, stateBadge("No connection", "bad"));
     fill(problem, notice("bad", h("strong", "", "These figures are out of date"), h("p", "", messageOf(error))));
   };
-  const refresh = async () => {
-    const status = await fetchOverview(context.signal);
+  /** @param {AbortSignal} step */
+  const refresh = async (step) => {
+    const status = await fetchOverview(step);
     show(status);
-    await collections.refresh(status);
+    await collections.refresh(status, step);
   };
-  poll(context.signal, POLL_MS, refresh, onError);
+  poll(signal, POLL_MS, refresh, onError);
   const subtitle = `${MODES[first.mode]} · Elanus ${server.version}`;
   return h(
     "div",
@@ -77,12 +77,13 @@ function warningNotice({ severity, message, advice }) {
 
 /** @param {Status} status */
 function sections(status) {
+  const sums = [totals(status), status.totals.collections > 0 && estimateNote()];
   if (!status.monitors) {
     const hint = notice("info", "Traffic, memory and nodes are shown to users with the MonitorServer privilege.");
-    return [totals(status), jobs(status), hint];
+    return [...sums, jobs(status), hint];
   }
   const resources = h("div", "columns", memory(status), disk(status));
-  return [totals(status), status.mode === "cluster" && clusterDiagram(status), charts(), resources, jobs(status)];
+  return [...sums, status.mode === "cluster" && clusterDiagram(status), charts(), resources, jobs(status)];
 }
 
 /** @param {Status} status */
@@ -92,7 +93,7 @@ function totals({ totals, nodes, monitors }) {
     "div",
     "card tiles",
     tile("Collections", count(totals.collections), "in all databases"),
-    tile("Rows", count(totals.rows), `in ${counted(totals.segments, "segment")}`),
+    tile("Rows", count(totals.rows), `estimated, in ${counted(totals.segments, "segment")}`),
     tile("Stored", bytes(totals.diskBytes), "segments and indexes"),
     monitors && tile("Uptime", duration(1000 * upS), counted(nodes.length, "process", "processes")),
   );
@@ -180,7 +181,7 @@ function cancelButton(jobId, name) {
   const title = `Cancel: ${name}`;
   const action = () => call("elanus/jobs/cancel", { jobId }).then(() => "Cancelled the job");
   const warning = "The job ends, and what it has not committed is removed.";
-  return iconButton("close", title, () => confirmDestroy({ title, warning, submit: "Cancel job", action }));
+  return removeButton("close", { title, warning, submit: "Cancel job", action });
 }
 
 /** @param {Status} status */

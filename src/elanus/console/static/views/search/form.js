@@ -39,8 +39,7 @@ export function searchForm(source, initial, onSearch) {
   const settings = () => editors.map((editor) => editor.value());
   const submit = () => {
     const q = text.value;
-    const isAsTyped = initial.isAsTyped && q === initial.q;
-    if (q) onSearch({ by, q, filter: filter.value(), limit: limit.valueAsNumber, settings: settings(), isAsTyped });
+    if (q) onSearch({ by, q, filter: filter.value(), limit: limit.valueAsNumber, settings: settings() });
   };
   const toggleComparison = () => {
     const [first, second] = settings();

@@ -15,8 +15,7 @@ import { isDense, parseKey } from "../../lib/schema.js";
 import { asCurl, asPython } from "./snippets.js";
 
 /**
- * @typedef {{request: Request, searched: string, searchedBody: Request["body"], results: Row[], profile: Stage,
- *   advice: {message: string}[]}} Explained
+ * @typedef {{request: Request, results: Row[], profile: Stage, advice: {message: string}[]}} Explained
  */
 
 /** Measuring recall takes an exact search. Above this many rows, it waits for a click. */
@@ -28,12 +27,12 @@ const AUTOMATIC_RECALL_ROWS_MAX = 200_000;
  * @param {Explained} explained
  */
 export function insights(context, collection, explained) {
-  const { request, searchedBody, profile, advice } = explained;
+  const { request, profile, advice } = explained;
   const tips = advice.map(({ message }) => notice("info", message));
   return [
     card("Explain", `${duration(profile.durationMs)} on the server`, padded(timeline(profile), tips)),
     recallCard(context, collection, explained),
-    context.can("Query") && whyNotCard(collection, { ...request, body: searchedBody }),
+    context.can("Query") && whyNotCard(collection, request),
     codeCard(request),
   ];
 }

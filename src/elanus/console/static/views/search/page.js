@@ -17,7 +17,7 @@ import { openRow } from "../data/row.js";
 import { searchForm } from "./form.js";
 import { hitList } from "./hits.js";
 import { insights } from "./insights.js";
-import { fieldsFor, readSearch, runSearch, searchable, WORDS_ONLY, writeSearch } from "./request.js";
+import { modesOf, readSearch, runSearch, searchable, suggestSpelling, WORDS_ONLY, writeSearch } from "./request.js";
 
 const QUOTED_CHARACTERS = 200;
 
@@ -26,8 +26,8 @@ const QUOTED_CHARACTERS = 200;
  * @param {Collection} collection
  */
 export async function render(context, collection) {
-  const source = await searchable(collection);
-  if (!fieldsFor(source, "row").length) {
+  const source = await searchable(collection, context);
+  if (!modesOf(source).length) {
     return empty("search", "Nothing to search here", "The console searches fields that have one vector per row.");
   }
   const initial = readSearch(source, context.query);
@@ -44,11 +44,15 @@ export async function render(context, collection) {
     results.ariaBusy = "true";
     form.setFilterError("");
     try {
-      const explained = await Promise.all(search.settings.map((setting) => runSearch(source, search, setting, signal)));
+      const [spelling, ...explained] = await Promise.all([
+        suggestSpelling(source, search, signal),
+        ...search.settings.map((setting) => runSearch(source, search, setting, signal)),
+      ]);
+      signal.throwIfAborted();
       fill(
         results,
         explained.some(({ request }) => request.isWordsOnly) && notice("warn", WORDS_ONLY),
-        correction(collection, search, explained),
+        spelling !== "" && spellingOffer(collection, search, spelling),
         outcome({ ...context, signal }, collection, search, explained, () => run(search)),
       );
     } catch (error) {
@@ -65,19 +69,14 @@ export async function render(context, collection) {
 }
 
 /**
- * Say which text was searched, unless that is simply the typed one, and link to the other choice.
  * @param {Collection} collection
  * @param {Search} search
- * @param {Explained[]} explained
+ * @param {string} spelling
  */
-function correction({ target }, search, explained) {
-  const href = collectionHref(target, "search", writeSearch({ ...search, isAsTyped: !search.isAsTyped }));
-  if (search.isAsTyped) return notice("info", "Searched for the text as typed. ", h("a", { href }, "Correct typos"));
-  const texts = new Set(explained.map(({ searched }) => searched).filter((text) => text !== search.q));
-  if (!texts.size) return null;
-  const shown = [...texts].map((text) => `“${plainText(text, QUOTED_CHARACTERS)}”`).join(" and ");
-  const asTyped = h("a", { href }, `Search for “${plainText(search.q, QUOTED_CHARACTERS)}” instead`);
-  return notice("info", "Typos were corrected: searched for ", h("strong", "", shown), ". ", asTyped);
+function spellingOffer({ target }, search, spelling) {
+  const href = collectionHref(target, "search", writeSearch({ ...search, q: spelling }));
+  const link = h("a", { href }, `Search for “${plainText(spelling, QUOTED_CHARACTERS)}” instead`);
+  return notice("info", "The text was searched as typed, but it has a word that no row has. ", link);
 }
 
 /** @param {Searchable} source */
@@ -100,7 +99,7 @@ function outcome(context, collection, search, explained, onChange) {
   const onOpen = context.can("Query") ? (/** @type {Key} */ key) => openRow(context, collection, key, onChange) : null;
   const isComparison = explained.length > 1;
   const sides = explained.map((one, index) => {
-    const { results, request, searchedBody } = one;
+    const { results, request } = one;
     const map = collectionHref(
       collection.target,
       "map",
@@ -118,7 +117,7 @@ function outcome(context, collection, search, explained, onChange) {
       "Try other words, or loosen the filter. “Why not?” explains any missing row.",
     );
     const others = explained[1 - index]?.results;
-    const list = results.length ? hitList(collection, results, searchedBody, onOpen, others) : none;
+    const list = results.length ? hitList(collection, results, request.body, onOpen, others) : none;
     const title = `${isComparison ? `${"AB"[index]}: ` : ""}${counted(results.length, "hit")} in ${fields.join(" + ")}`;
     return { hits: card(title, link, list), beside: h("div", "stack", insights(context, collection, one)) };
   });

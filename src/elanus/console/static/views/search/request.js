@@ -1,22 +1,26 @@
 /** Turns what the user entered into a search request. The Search and Map tabs share it. */
 
+/** @import {Rights} from "../../lib/session.js" */
 /** @import {Collection, Field, Key} from "../../lib/schema.js" */
 /** @import {Explained} from "./insights.js" */
 import { call } from "../../lib/api.js";
-import { parse } from "../../lib/json.js";
 import { parseParams } from "../../lib/params.js";
-import { fetchRow, isVector, parseKey, scalarOutputs, valueIn } from "../../lib/schema.js";
+import { fetchRow, isPlaceholder, isVector, parseKey, scalarOutputs, valueIn } from "../../lib/schema.js";
+import { parsed, valueFault } from "../../lib/typed_values.js";
 
 /**
  * How to rank: by one field, or by fusing the min-max scores of several. Without `weights`, their ranks are fused.
  * @typedef {{fields: string[], weights: number[], params: string}} Setting
  */
 /**
- * A search, as the URL stores it. It has two settings when they are compared. Typos are corrected unless `isAsTyped`.
- * @typedef {{by: string, q: string, filter: string, limit: number, settings: Setting[], isAsTyped?: boolean}} Search
+ * A search, as the URL stores it. It has two settings when they are compared.
+ * @typedef {{by: string, q: string, filter: string, limit: number, settings: Setting[]}} Search
  */
 /** @typedef {{route: "search" | "hybrid_search", body: Record<string, any>, isWordsOnly?: boolean}} Request */
-/** @typedef {{collection: Collection, questions: Map<string, number[]>}} Searchable `questions` have known embeddings. */
+/**
+ * `questions` have known embeddings. A search by a row first reads that row, which not every user may.
+ * @typedef {{collection: Collection, questions: Map<string, number[]>, mayReadRows: boolean}} Searchable
+ */
 
 export const LIMIT_MAX = 200;
 /** Highlights are delimited by private-use characters, which cannot be mistaken for markup in the text. */
@@ -24,6 +28,7 @@ export const [MARK_START, MARK_END] = ["\uE000", "\uE001"];
 /** Each search of a hybrid search returns at least this many hits, as in `elanus search`, so that they can overlap. */
 const CANDIDATES = 50;
 const BY_RANK = "rrf";
+const RRF_K = 60;
 const DEMO_FIELDS = "package,section,installed_size_kb,depends,tags,description,words,embedding";
 
 /** @type {{text: string, vector: number[]}[] | undefined} */
@@ -37,13 +42,15 @@ export const WORDS_ONLY =
 /**
  * The demo collection has no embedding function, but it comes with questions whose embeddings are known.
  * @param {Collection} collection
+ * @param {Rights} rights
  * @returns {Promise<Searchable>}
  */
-export async function searchable(collection) {
+export async function searchable(collection, { can }) {
   const isDemo = collection.fields.map((field) => field.name).join() === DEMO_FIELDS;
   if (isDemo) demoQuestions ??= await call("elanus/demo/queries");
   const known = (isDemo && demoQuestions) || [];
-  return { collection, questions: new Map(known.map(({ text, vector }) => [text, vector])) };
+  const questions = new Map(known.map(({ text, vector }) => [text, vector]));
+  return { collection, questions, mayReadRows: can("Query") };
 }
 
 /**
@@ -69,14 +76,19 @@ async function embeddingOf({ collection, questions }, text) {
  * @param {Searchable} source
  * @param {string} by
  */
-export function fieldsFor({ collection, questions }, by) {
-  const fields = collection.fields.filter((field) => isVector(field) && field.type !== "ArrayOfVector");
+export function fieldsFor({ collection, questions, mayReadRows }, by) {
+  const fields = collection.fields.filter(
+    (field) => isVector(field) && field.type !== "ArrayOfVector" && !isPlaceholder(field),
+  );
   const usable = fields.filter((field) => {
     if (by === "text") return field.source || questions.size > 0;
-    return by === "row" || field.source?.kind !== "BM25";
+    return by === "row" ? mayReadRows : field.source?.kind !== "BM25";
   });
   return usable.sort((a, b) => Number(a.source?.kind === "BM25") - Number(b.source?.kind === "BM25"));
 }
+
+/** @param {Searchable} source Return by what it can be searched, with the default first. */
+export const modesOf = (source) => ["text", "row", "vector"].filter((mode) => fieldsFor(source, mode).length);
 
 /**
  * Read a search from a URL, with defaults for what is missing or no longer valid.
@@ -85,8 +97,8 @@ export function fieldsFor({ collection, questions }, by) {
  * @returns {Search}
  */
 export function readSearch(source, query) {
-  const modes = ["text", "vector", "row"].filter((mode) => fieldsFor(source, mode).length);
-  const by = modes.find((mode) => mode === query.get("by")) ?? (modes[0] === "text" ? "text" : "row");
+  const modes = modesOf(source);
+  const by = modes.find((mode) => mode === query.get("by")) ?? modes[0];
   const usable = fieldsFor(source, by).map((field) => field.name);
   const current = fieldsFor(source, by).flatMap((field) => (field.hasOlderModel ? [] : [field.name]));
   const settings = (query.has("in2") ? ["", "2"] : [""]).map((suffix) => {
@@ -102,21 +114,20 @@ export function readSearch(source, query) {
     };
   });
   const limit = Math.min(LIMIT_MAX, Math.max(1, Math.floor(Number(query.get("limit"))) || 10));
-  const isAsTyped = query.has("as_typed");
-  return { by, q: query.get("q") ?? "", filter: query.get("filter") ?? "", limit, settings, isAsTyped };
+  return { by, q: query.get("q") ?? "", filter: query.get("filter") ?? "", limit, settings };
 }
 
 /**
  * Return the query of the URL that `readSearch` reads.
  * @param {Search} search
  */
-export function writeSearch({ by, q, filter, limit, settings, isAsTyped }) {
+export function writeSearch({ by, q, filter, limit, settings }) {
   const entries = settings.flatMap(({ fields, weights, params }, index) => {
     const fusion = fields.length > 1 ? weights.join() || BY_RANK : "";
     const members = Object.entries({ in: fields.join(), weights: fusion, params });
     return members.map(([name, value]) => [name + (index ? "2" : ""), value]);
   });
-  return { by, q, filter, limit: limit !== 10 && limit, as_typed: isAsTyped && 1, ...Object.fromEntries(entries) };
+  return { by, q, filter, limit: limit !== 10 && limit, ...Object.fromEntries(entries) };
 }
 
 /** @param {number} index Return the output field with the own score of that search of a hybrid search. */
@@ -147,15 +158,10 @@ async function buildRequest(source, search, setting) {
     );
   }
   const params = parseParams(setting.params);
-  const corrects = search.by === "text" && !search.isAsTyped;
   /** @param {Field} field */
   const searchParamsFor = (field) => {
-    const isFullText = field.source?.kind === "BM25";
-    const own = {
-      ...(isFullText && corrects && { correct_typos: true }),
-      ...((fields.length === 1 || !isFullText) && params),
-    };
-    return Object.keys(own).length ? { params: own } : undefined;
+    const applies = fields.length === 1 || field.source?.kind !== "BM25";
+    return applies && Object.keys(params).length ? { params } : undefined;
   };
   const searches = await Promise.all(
     fields.map(async (field) => ({
@@ -181,15 +187,14 @@ async function buildRequest(source, search, setting) {
   const weights = fields.map((field) => setting.weights[chosen.indexOf(field)]);
   const rerank = setting.weights.length
     ? { strategy: "weighted", params: { weights, norm_score: "min_max" } }
-    : { strategy: "rrf", params: { k: 60 } };
+    : { strategy: "rrf", params: { k: RRF_K } };
   const each = searches.map((one) => ({ ...one, limit: Math.max(CANDIDATES, search.limit) }));
   shared.outputFields = [...shared.outputFields, ...fields.map((_, index) => scoreName(index))];
   return { route: "hybrid_search", body: { ...collection.target, search: each, rerank, ...shared } };
 }
 
 /**
- * Run the search for one setting. `searched` is its text after the correction of typos, and `searchedBody` the request
- * with that text.
+ * Run the search for one setting.
  * @param {Searchable} source
  * @param {Search} search
  * @param {Setting} setting
@@ -200,12 +205,37 @@ export async function runSearch(source, search, setting, signal) {
   const request = await buildRequest(source, search, setting);
   // With the prefix, fields named distance and highlight have room beside the computed values.
   const explained = await call(`elanus/explain/${request.route}`, { ...request.body, computedPrefix: "$" }, { signal });
-  const searched = explained.profile.details.query ?? search.q;
-  /** @param {Record<string, any>} one */
-  const corrected = (one) => (one.searchParams?.params.correct_typos ? { ...one, data: [searched] } : one);
-  const { body } = request;
-  const searchedBody = body.search ? { ...body, search: body.search.map(corrected) } : corrected(body);
-  return { ...explained, request, searched, searchedBody };
+  return { ...explained, request };
+}
+
+/**
+ * Return a text's likely spelling if it has words that no row has, and else "". It never fails the search.
+ * @param {Searchable} source
+ * @param {Search} search
+ * @param {AbortSignal} signal
+ * @returns {Promise<string>}
+ */
+export async function suggestSpelling(source, { by, q, filter, settings }, signal) {
+  const { target, fields } = source.collection;
+  const chosen = settings.flatMap((setting) => setting.fields);
+  const searches = fields
+    .filter((field) => field.source?.kind === "BM25" && chosen.includes(field.name))
+    .map(({ name }) => ({
+      annsField: name,
+      data: [q],
+      filter,
+      limit: 1,
+      searchParams: { params: { correct_typos: true } },
+    }));
+  if (by !== "text" || !searches.length) return "";
+  const [route, members] =
+    searches.length > 1
+      ? ["hybrid_search", { search: searches, rerank: { strategy: BY_RANK, params: { k: RRF_K } }, limit: 1 }]
+      : ["search", searches[0]];
+  const body = { ...target, ...members, computedPrefix: "$" };
+  const explained = await call(`elanus/explain/${route}`, body, { signal }).catch(() => null);
+  const spelling = explained?.profile.details.query ?? q;
+  return spelling === q ? "" : spelling;
 }
 
 /**
@@ -217,18 +247,11 @@ async function queryFor(source, { by, q }, field) {
   const { collection } = source;
   if (by === "text") return field.source ? q : embeddingOf(source, q);
   if (by === "row") return storedQuery(collection, parseKey(collection, q), field);
-  try {
-    return parse(
-      /^\s*[[{]/.test(q)
-        ? q
-        : `[${q
-            .trim()
-            .split(/[\s,]+/)
-            .join()}]`,
-    );
-  } catch {
-    throw new Error('Write a vector as [0.1, 0.2, …], or a sparse one as {"7": 0.5, …}.');
-  }
+  const numbers = q.trim().split(/[\s,]+/);
+  const json = /^\s*[[{]/.test(q) ? q : `[${numbers.join()}]`;
+  const fault = valueFault({ ...field, nullable: false }, json);
+  if (fault) throw new Error(`The query for ${fault}`);
+  return parsed(json);
 }
 
 /**

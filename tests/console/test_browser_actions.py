@@ -193,8 +193,6 @@ def test_a_failed_undo_is_tried_again(uri: str, open_tab: OpenTab) -> None:
 def test_a_frozen_server_is_not_healthy(serve: Callable[..., LocalServer], open_tab: OpenTab) -> None:
     server = serve("--set", "monitoring.slow_query_s=0")
     tab = open_tab(server.uri)
-    tab.open("/slow-queries")
-    tab.shows("Searches and queries that took at least 0 ms")
     tab.open("/")
     health = tab.page.locator(".page-header").get_by_role("status")
     expect(health).to_have_text(re.compile("Healthy|Needs attention"))
@@ -205,6 +203,25 @@ def test_a_frozen_server_is_not_healthy(serve: Callable[..., LocalServer], open_
     tab.page.evaluate("AbortSignal.timeout = timeout; null")
     os.kill(server.process.pid, signal.SIGCONT)
     expect(health).not_to_have_text("No connection")
+    tab.open("/slow-queries")
+    tab.shows("Searches and queries that took at least 0 ms")
+
+
+def test_an_expired_key_and_a_refused_log_level_are_shown_as_such(guarded: str, open_tab: OpenTab) -> None:
+    key = {"userName": "root", "description": "a long text " * 10, "expiresInSeconds": 1}
+    rest(guarded, "elanus/keys/create", key, ROOT)
+    tab = open_tab(guarded, viewport={"width": 1280, "height": 860})
+    tab.page.add_init_script("{ const now = Date.now; Date.now = () => now() + 2000; }")
+    open_as(tab, ROOT, "/access")
+    tab.shows("Expired")
+    expect(tab.page.get_by_role("button", name="Revoke the key")).to_be_in_viewport(ratio=1)
+    tab.open("/settings")
+    levels = tab.page.get_by_role("combobox", name="Log level")
+    level = levels.input_value()
+    tab.page.route("**/elanus/log_level", refuse)
+    levels.select_option("debug")
+    tab.shows("refused by the test")
+    expect(levels).to_have_value(level)
 
 
 def test_counts_that_are_not_exact_say_so(uri: str, open_tab: OpenTab) -> None:

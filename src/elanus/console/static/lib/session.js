@@ -95,7 +95,8 @@ export async function listDatabases(signal) {
  * @param {AbortSignal} signal
  */
 export async function databasesWith(privilege, signal) {
-  const [names, everywhere] = await Promise.all([listDatabases(signal), rightsOn({ dbName: "*" }, signal)]);
+  const [listed, everywhere] = await Promise.all([listDatabases(signal), rightsOn({ dbName: "*" }, signal)]);
+  const names = [...new Set(["default", ...listed])]; // A grant to the role public puts no database on the list.
   if (everywhere.can(privilege)) return names;
   const checked = names.slice(0, CHECKED_DATABASES_MAX);
   const rights = await Promise.all(checked.map((dbName) => rightsOn({ dbName }, signal)));

@@ -171,11 +171,10 @@ function effectNotice({ rowCount, replacedCount }) {
 
 /** @param {{rowCount: number, addedCount: number | null, replacedCount: number | null, skippedCount: number}} summary */
 function describeResult({ rowCount, addedCount, replacedCount, skippedCount }) {
-  const parts = [
-    addedCount === null ? "added or replaced" : `${count(addedCount)} added, ${count(replacedCount ?? 0)} replaced`,
-    ...(skippedCount ? [`and skipped ${count(skippedCount)}`] : []),
-  ];
-  return `Imported ${counted(rowCount, "row")}: ${parts.join(", ")}`;
+  const effect =
+    addedCount === null ? "added or replaced" : `${count(addedCount)} added, ${count(replacedCount ?? 0)} replaced`;
+  const skipped = skippedCount ? ` Skipped ${count(skippedCount)}.` : "";
+  return `Imported ${counted(rowCount, "row")}: ${effect}.${skipped}`;
 }
 
 /**

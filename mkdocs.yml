@@ -76,6 +76,7 @@ nav:
           - guides/security.md
           - guides/audit.md
           - guides/sizing.md
+          - guides/gpu.md
           - guides/overload.md
           - guides/quotas.md
           - guides/bucket.md

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -236,14 +237,15 @@ def test_a_drop_stops_the_subprocess_and_its_death_loses_nothing(server: LocalSe
         (worker,) = list_workers(server)
         worker.suspend()
         fill(client, name, 2000, "HNSW", M=8, efConstruction=32)
-        wait_until(lambda: post(server.uri, "jobs/list")["jobs"], "the build")
+        with open(f"/proc/{worker.pid}/fd/0", "rb") as requests:
+            wait_until(lambda: select.select([requests], [], [], 0)[0], "the build's request")
         return worker
 
     client = MilvusClient(server.uri)
     start_frozen_build("dropped")
     assert f"2,000 rows of the index vector, on {TORCH_CPU}" in elanus("jobs", "--from", server.uri).stdout
     client.drop_collection("dropped")
-    wait_until(lambda: not list_workers(server), "the subprocess's end")
+    wait_until(lambda: not list_workers(server), "the end of the subprocess", within_s=30)
     fill(client, "warm", 1100, "HNSW", M=8, efConstruction=32)
     check_indexed(client, "warm", 1100)
     start_frozen_build("killed").kill()

@@ -881,7 +881,10 @@ class Data(ImportTasks, Protocol):
     async def report_room(self) -> TaskRoom: ...
     @call(Effect.SAME, lasts=True)
     async def stop_task(self, token: str) -> None:
-        """Stop the long task with this token, if it runs, and return once it writes no more files."""
+        """Stop the long task with this token, if it runs, and return once it writes no more files.
+
+        An ordinary build of a graph ends at its next step, with UnavailableError.
+        """
         ...
 
     @call(Effect.SAME, lasts=True)

@@ -169,6 +169,10 @@ class IndexBuilds:
                 return None
             return (collection, found) if self.needs_index(collection, found, definition) else None
 
+        def is_dropped() -> bool:
+            collection = self._tasks.collection(planned.collection_id)
+            return collection is None or all(one.index_id != definition.index_id for one in collection.built_indexes)
+
         field = _field(planned, definition)
         try:
             file = await self._tasks.slots.build(
@@ -176,6 +180,7 @@ class IndexBuilds:
                 build_s(entry, field),
                 definition,
                 newest,
+                is_dropped=is_dropped,
                 cores=build_cores(field),
                 inputs=inputs,
                 is_urgent=not inputs,

@@ -42,6 +42,7 @@ from elanus.objects.external_store import LocationRefusesError
 
 ATTEMPTS_MAX: Final = 8
 RETRY_S: Final = 0.5
+DROP_CHECK_S: Final = 1.0
 STOP_S_MAX: Final = 120.0
 """How long a node may take to stop a long task, which first finishes the file that it is writing to a disk."""
 
@@ -167,6 +168,7 @@ class TaskSlots:
         definition: IndexDefinition,
         newest: Callable[[], Coroutine[Any, Any, tuple[Collection, SegmentEntry] | None]],
         *,
+        is_dropped: Callable[[], bool],
         cores: int = PARALLEL_BUILD_CORES,
         inputs: tuple[SegmentEntry, ...] = (),
         is_urgent: bool = False,
@@ -176,7 +178,8 @@ class TaskSlots:
         """Build a segment's index on a data node. `inputs` are the segments that it is going to replace.
 
         Once a slot is free, `newest` returns the current collection and segment entry, or None if the index is no
-        longer needed; the result is then None too. Raises IndexBuildError if the build fails or produces a file that
+        longer needed; the result is then None too, as it is for a build that stops because its index `is_dropped`.
+        Raises IndexBuildError if the build fails or produces a file that
         this process cannot read.
         """
 
@@ -185,22 +188,21 @@ class TaskSlots:
             if found is None:
                 return None
             collection, entry = found
-            return await node.build(
-                BuildTask(
-                    vchannel=vchannel,
-                    collection_id=collection.collection_id,
-                    entry=entry,
-                    definition=definition,
-                    schema=collection.schema,
-                    token=token,
-                    inputs=inputs,
-                    allows_column_graph=True,
-                    allows_sign_codes=True,
-                    size_ratio=size_ratio,
-                    is_long=long is not None,
-                    is_join=long is not None and long.is_join,
-                )
+            task = BuildTask(
+                vchannel=vchannel,
+                collection_id=collection.collection_id,
+                entry=entry,
+                definition=definition,
+                schema=collection.schema,
+                token=token,
+                inputs=inputs,
+                allows_column_graph=True,
+                allows_sign_codes=True,
+                size_ratio=size_ratio,
+                is_long=long is not None,
+                is_join=long is not None and long.is_join,
             )
+            return await self._build_unless_dropped(node, task, is_dropped)
 
         file = await self.run(vchannel, estimated_s, begin, cores=cores, is_urgent=is_urgent, long=long)
         if file is None or is_readable(file):
@@ -208,6 +210,26 @@ class TaskSlots:
         # Built by a node of another release. Accepting it would cause endless rebuilds.
         self.abandon_files(vchannel, (file.file,))
         raise IndexBuildError(f"the coordinator does not read version {file.version} of {file.resolved_type} files")
+
+    async def _build_unless_dropped(
+        self, node: Data, task: BuildTask, is_dropped: Callable[[], bool]
+    ) -> IndexFile | None:
+        async def watch() -> None:
+            while not is_dropped():
+                await self._runtime.clock.sleep(DROP_CHECK_S)
+            with suppress(ElanusError):  # The build then runs to its end.
+                await node.stop_task(task.token)
+
+        watching = self._runtime.tasks.spawn(watch(), name="watch build")
+        try:
+            return await node.build(task)
+        except UnavailableError:
+            if task.is_long or not is_dropped():
+                raise
+            self._abandoned(task.vchannel, task.token)
+            return None
+        finally:
+            watching.cancel()
 
     def _abandon_attempt(self, vchannels: Iterable[str], token: str) -> None:
         for vchannel in vchannels:

@@ -22,7 +22,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 NOT_FEATURES = ("gpu", "bench", "dev", "korean")
-"""Extras that are left out. PyTorch takes gigabytes, and the Korean dictionary cannot be installed beside the Japanese one."""
+"""Extras that are left out. PyTorch is huge, and the Korean dictionary conflicts with the Japanese one."""
 EXAMPLES = sorted((ROOT / "examples" / "integrations").glob("*.py"))
 EXAMPLE_OUTPUT = "Owls hunt at night"
 NO_TELEMETRY = {"MEM0_TELEMETRY": "False", "HAYSTACK_TELEMETRY_ENABLED": "False", "HF_HUB_OFFLINE": "1"}

@@ -123,9 +123,9 @@ def _find_earlier_rows(rows: _Rows, start: int, stop: int, count: int) -> Tensor
 
 
 def _choose_bin_search(device: torch.device) -> FindBins:
-    """Return the Triton kernel for a GPU. PyTorch brings Triton only there."""
+    """Return the Triton kernel for a GPU, unless it is older than Ampere. PyTorch brings Triton only there."""
     search: FindBins = find_best_of_bins
-    if device.type == "cuda":
+    if device.type == "cuda" and torch.cuda.get_device_capability() >= (8, 0):
         search = import_module("elanus.index.gpu.nearest").find_best_of_bins
     return search
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import torch
 import triton
@@ -14,12 +14,12 @@ WIDTH: Final = 64
 """The rows and the bins of one program: the fastest of six shapes on an H200."""
 
 
-def _best_of_bins(
-    codes: Any,
-    terms: Any,
-    best_out: Any,
-    rows_out: Any,
-    start: Any,
+def _best_of_bins(  # type: ignore[no-untyped-def]  # Triton would compile other annotations.
+    codes,
+    terms,
+    best_out,
+    rows_out,
+    start,
     DIM: tl.constexpr,
     BINS: tl.constexpr,
     TILE: tl.constexpr,

@@ -41,7 +41,9 @@ ROW_MASK: Final = 2**32 - 1
 SELECTIONS_MAX: Final = 4
 CHOSEN_SHARE_MIN: Final = 0.125
 """As in `native.build`: the heuristic starts again among the rest while it has filled at most this share of slots."""
-MEASURED_SHAPE: Final = (65536, 768)
+MEASURED_SHAPE: Final = (131072, 768)
+MEASURED_ROWS: Final = 4096
+"""The speed is that of the search for so many last rows of a matrix of that shape."""
 
 type FindBins = Callable[[Tensor, Tensor, int, int, int], tuple[Tensor, Tensor]]
 
@@ -86,9 +88,9 @@ def measure_speed(device: torch.device) -> float:
     seconds = []
     for _ in range(3):  # The first round compiles the kernel.
         start_s = time.perf_counter()
-        _choose_bin_search(device)(*rows, row_count - BINS, row_count, BINS)[0].cpu()[0, 0].item()
+        _choose_bin_search(device)(*rows, row_count - MEASURED_ROWS, row_count, BINS)[0][0, 0].item()
         seconds.append(time.perf_counter() - start_s)
-    return BINS * row_count * dimension / min(seconds)
+    return MEASURED_ROWS * row_count * dimension / min(seconds)
 
 
 def _fit_batch(device: torch.device, link_count: int) -> int:

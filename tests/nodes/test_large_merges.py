@@ -188,6 +188,6 @@ def test_downloads_are_reserved(is_build: bool, is_long: bool) -> None:
             return shortage.needed_bytes
 
         added_bytes = await measure_need(MemoryObjectStore()) - await measure_need(writer._objects)
-        assert added_bytes >= 2 * build.entry.vectors[101].size_bytes
+        assert added_bytes >= build.entry.vectors[101].size_bytes
 
     run(scenario)

@@ -11,10 +11,11 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM
 from elanus.index.build_threads import map_in_threads
 from elanus.index.contract import Bools, Floats, Rows
-from elanus.index.scan.faiss_kernels import thread_limit
+from elanus.index.scan.faiss_kernels import thread_limit, threads_set
 from elanus.index.vectors import OwnVectors, Residency, Stored, Vectors, as_float32, normalize
 from elanus.model.types import Metric
 
@@ -24,6 +25,24 @@ PASS_ROW_STEP: Final = 32
 """A block's rows are a multiple of this, since faiss packs as many two-bit codes together."""
 PASS_ROWS_MAX: Final = 2048
 """Limits a block's matrix product with the sample queries, if the vectors are short."""
+THREAD_BYTES_MIN: Final = 8 * MIB
+THREAD_VECTORS: Final = 600
+"""The blocks of a thread take the larger of these."""
+THREADS_SHARE_MAX: Final = 1 / 8
+READING_THREADS_MIN: Final = 2
+"""Beyond so many, the blocks of all threads take at most that share of the vectors, however many cores there are."""
+
+
+def measure_thread_bytes(dimension: int) -> int:
+    """Return the memory of each thread that reads a column."""
+    return max(THREAD_BYTES_MIN, THREAD_VECTORS * dimension * np.dtype(np.float32).itemsize)
+
+
+def limit_reading_threads(threads: int, float_bytes: int, dimension: int) -> int:
+    """Return how many of `threads` may read a column whose vectors take `float_bytes` as float32."""
+    return min(
+        threads, max(READING_THREADS_MIN, int(THREADS_SHARE_MAX * float_bytes) // measure_thread_bytes(dimension))
+    )
 
 
 class ScatteredRows(Vectors):
@@ -75,7 +94,8 @@ class BuildColumn:
         """Return `visit(span, block)` for all blocks, nulls included. `block` is read-only, and has the rows `span`."""
         row_count, dimension = self.values.shape
         step = min(PASS_ROWS_MAX, PASS_ROW_STEP * max(1, PASS_FLOATS // dimension // PASS_ROW_STEP))
-        ahead_rows = thread_limit() * step
+        threads = limit_reading_threads(thread_limit(), self.float_bytes, dimension)
+        ahead_rows = threads * step
 
         def read(start: int) -> R:
             if not self.values.flags.writeable and (ahead := self.values[start + ahead_rows :][:step]).size:
@@ -83,7 +103,8 @@ class BuildColumn:
             span = slice(start, min(start + step, row_count))
             return visit(span, as_float32(self.values[span]))
 
-        return map_in_threads(read, range(0, row_count, step))
+        with threads_set(threads):
+            return map_in_threads(read, range(0, row_count, step))
 
     def select_indexed(self, span: slice) -> slice | Bools:
         """Return the index that selects the indexed rows of a block."""

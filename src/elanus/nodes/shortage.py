@@ -23,7 +23,7 @@ class Shortage(NamedTuple):
         """Return the error from which `read_shortage` recovers this value."""
         return TooLargeError(
             f"a task needs {self.needed_bytes:,} bytes of memory, and its node has room for {self.room_bytes:,}; "
-            "raise memory.limit (--memory)"
+            "raise memory.limit (--memory), or give a data node on a bucket a cluster.cache"
         )
 
 

@@ -38,6 +38,7 @@ def _small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("numba", reason="numba is not installed: faiss serves all graphs")
     assert KERNEL.wait()
     monkeypatch.setattr(build_column, "PASS_ROWS_MAX", 160)
+    monkeypatch.setattr(build_column, "READING_THREADS_MIN", 8)
     monkeypatch.setattr(cold_graph, "VECTOR_BYTES_MIN", 0)
 
 

@@ -193,3 +193,19 @@ def test_flushes_join_a_merge_that_waits_for_the_running_one(monkeypatch: pytest
         assert machine.merges == [(4, 1), (8, 1)], "seven flushes, and the first output"
 
     run(scenario, Options(segment_bytes_max=160 * KIB), parts=machine)
+
+
+@pytest.mark.slow
+def test_a_clients_rewrite_that_does_not_fit_is_divided(monkeypatch: pytest.MonkeyPatch) -> None:
+    machine = Machine(room_mib=200)
+
+    async def scenario(world: World) -> None:
+        client = await load(world, 1)
+        await client.delete("id < 400")
+        await client.flush()
+        await world.sleep(world.process.leader.background.limits.retention_ms / 1000 + 60)
+        monkeypatch.setattr("elanus.nodes.data.node.merge_bytes", lambda _, count, *more: 300 * MIB // count)
+        await compact(world, client)
+        assert await count_rows(world, client) == [2000, 2000]
+
+    run(scenario, OPTIONS, parts=machine)

@@ -368,7 +368,13 @@ class Merges:
             return await self._merge_at(node, token, collection, manifest, merge._replace(inputs=left), long)
 
         merged = await self._find_unchanged(collection_id, merge)
-        merged = merged or await self._tasks.slots.run(merge.vchannel, merge_s(merge.inputs), begin, long=long)
+        try:
+            merged = merged or await self._tasks.slots.run(merge.vchannel, merge_s(merge.inputs), begin, long=long)
+        except TooLargeError as error:
+            if not (merge.compaction_id and merge.is_divisible):  # An automatic merge is planned again.
+                raise
+            smaller_bytes = scale_to_room(merge.output_bytes, read_shortage(error))
+            return await self._run(task, collection_id, merge._replace(fitting_bytes=smaller_bytes), None)
         if merged is None:
             return ()
         if merged.is_unchanged:

@@ -26,7 +26,6 @@ from elanus.nodes.protocols.contracts import TaskRoom
 from elanus.nodes.shortage import Shortage
 from elanus.nodes.task_cost import (
     copied_merge_bytes,
-    download_bytes,
     index_build_bytes,
     merge_bytes,
     two_pass_build_bytes,
@@ -117,12 +116,12 @@ def _peak_bytes(
     whole_ids = {entry.segment_id for entry in inputs if not entry.deleted_total}
     peak_bytes = merge_bytes(inputs, 1, schema, whole_ids, room.upload_bytes_max)
     if room.downloads_files:
-        peak_bytes += download_bytes([file for entry in inputs for file in entry.data_files])
+        peak_bytes += sum(file.size_bytes for entry in inputs for file in entry.data_files)
     for field, resolved in indexes:
         needed_bytes = two_pass_build_bytes(whole, field, resolved, room.threads)
         needed_bytes = needed_bytes or _copying_build_bytes(whole, field, resolved)
         if room.downloads_files:
-            needed_bytes += download_bytes([whole.vectors.get(field.field_id, whole.scalars)])
+            needed_bytes += whole.vectors.get(field.field_id, whole.scalars).size_bytes
         peak_bytes = max(peak_bytes, needed_bytes)
     return peak_bytes
 

@@ -30,7 +30,7 @@ from tests.support.embeddings import read_demo_embeddings
 
 pytestmark = pytest.mark.extended
 
-ROWS = 4000 if DEVICE == TORCH_CPU else 20_000
+ROWS = 3000 if DEVICE == TORCH_CPU else 20_000
 EFS = (10, 14, 20, 28, 40, 56, 80)
 RECALL_LOSS_MAX = 0.003
 

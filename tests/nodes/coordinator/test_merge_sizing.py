@@ -201,7 +201,7 @@ def test_a_clients_rewrite_that_does_not_fit_is_divided(monkeypatch: pytest.Monk
 
     async def scenario(world: World) -> None:
         client = await load(world, 1)
-        await client.delete("id < 400")
+        await client.delete(f"id in {list(range(400))}")
         await client.flush()
         await world.sleep(world.process.leader.background.limits.retention_ms / 1000 + 60)
         monkeypatch.setattr("elanus.nodes.data.node.merge_bytes", lambda _, count, *more: 300 * MIB // count)

@@ -14,7 +14,7 @@ import pytest
 from playwright.sync_api import Route, expect
 
 import elanus
-from tests.console.browser import OpenTab, Tab, confirm, go_to, open_as
+from tests.console.browser import OpenTab, Tab, confirm, go_to, keys_shown, open_as
 from tests.console.requests import ROOT, create, rest
 from tests.support.servers import LocalServer
 from tests.support.services import pause_process
@@ -317,7 +317,7 @@ def test_a_snapshot_is_restored_also_after_its_collection_was_dropped(uri: str, 
     tab = open_tab(uri)
 
     def restore_as(name: str) -> None:
-        expect(tab.field("Restore from")).to_have_value("monday")
+        expect(tab.field("Restore from").locator(":checked")).to_contain_text("The snapshot monday of")
         tab.field("New collection").fill(name)
         confirm(tab, "Restore", "1–2 of 2 rows")
         expect(tab.page.get_by_role("heading", level=1)).to_have_text(name)
@@ -338,6 +338,39 @@ def test_a_snapshot_is_restored_also_after_its_collection_was_dropped(uri: str, 
     tab.check_accessible()
     tab.button("Restore…").click()
     restore_as("saved_second")
+
+
+@pytest.mark.parametrize("older", ["dropped", "live"])
+def test_an_action_reaches_its_own_of_two_snapshots_with_the_same_names(
+    uri: str, open_tab: OpenTab, older: str
+) -> None:
+    name, nightly = f"docs_{older}", {"snapshotName": "nightly"}
+    rest(uri, "databases/create", database := {"dbName": name})
+    target, successor = database | {"collectionName": name}, database | {"collectionName": "successor"}
+    for key, one in enumerate((target, successor) if older == "dropped" else (successor, target)):
+        rest(uri, "collections/create", one | {"dimension": 2})
+        rest(uri, "entities/insert", one | {"data": [{"id": key, "vector": [1, 2]}]})
+        rest(uri, "snapshots/create", one | nightly)
+    rest(uri, "collections/drop", target)
+    rest(uri, "collections/rename", successor | {"newCollectionName": name})
+    rest(uri, "aliases/create", target | {"aliasName": "current"})
+    tab = open_tab(uri)
+
+    def click(view: str, row: str, button: str) -> None:
+        tab.open(view)
+        tab.page.locator("tr, li").filter(has_text=row).get_by_role("button", name=button).click()
+
+    tab.open(f"/collections/{name}/current/schema")
+    expect(tab.page.get_by_role("list", name="Snapshots")).to_have_text("nightly")
+    place = ("/collections", name) if older == "dropped" else (f"/collections/{name}/{name}/schema", "nightly")
+    click(*place, "Restore")
+    confirm(tab, "Restore", "1–1 of 1 row")
+    assert keys_shown(tab) == ["0"]
+    click(*place, "Drop snapshot")
+    tab.field("Type “nightly” to confirm").fill("nightly")
+    confirm(tab, "Drop snapshot", "Dropped nightly")
+    assert [one["dropped"] for one in rest(uri, "elanus/history", target)["snapshots"]] == [older == "live"]
+    rest(uri, "snapshots/drop", target | nightly)
 
 
 @pytest.mark.soak

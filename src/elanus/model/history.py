@@ -170,6 +170,11 @@ def format_time(time_ms: int) -> str:
     return (_EPOCH + time_ms * _MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
+def exact_snapshot_name(name: str, created_ms: int) -> str:
+    """Return the name that tells a snapshot from those of other collections that have or had its collection's name."""
+    return f"{name}@{format_time(created_ms)}"
+
+
 def timestamp_as_of(time_ms: int) -> int:
     """Return the read timestamp that sees the state as of a time."""
     return compose(time_ms) - 1

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from elanus.model.history import HistoryRange, HistoryReply, format_time
+from elanus.model.history import HistoryRange, HistoryReply, exact_snapshot_name, format_time
 from elanus.model.requests import CollectionRequest
 from elanus.model.snapshots import SnapshotReply
 from elanus.wire.rest import bodies as b
@@ -42,10 +42,14 @@ class RestorableRange(msgspec.Struct, frozen=True, kw_only=True, rename="camel")
 
 
 class RestorableSnapshot(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
-    """A snapshot. `collectionName` is its collection's name now or, if that was `dropped`, when it was `created`."""
+    """A snapshot. `collectionName` is its collection's name now or, if that was `dropped`, when it was `created`.
+
+    As a request's `snapshotName`, `exactName` finds only this snapshot, while the plain name finds the newest.
+    """
 
     collection_name: str
     snapshot_name: str
+    exact_name: str
     created: str
     dropped: bool
     description: str
@@ -73,6 +77,7 @@ def _describe_snapshot(reply: SnapshotReply) -> RestorableSnapshot:
     return RestorableSnapshot(
         collection_name=reply.current_collection or reply.collection,
         snapshot_name=reply.name,
+        exact_name=exact_snapshot_name(reply.name, reply.created_ms),
         created=format_time(reply.created_ms),
         dropped=reply.is_dropped,
         description=reply.description,

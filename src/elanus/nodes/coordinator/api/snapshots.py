@@ -40,6 +40,7 @@ from elanus.model.history import (
     HistoryRange,
     HistoryReply,
     check_clock,
+    exact_snapshot_name,
     parse_time,
     timestamp_as_of,
     unavailable_time,
@@ -196,8 +197,12 @@ class Snapshots(Service):
         ]
 
     async def find(self, request: SnapshotRequest) -> tuple[StoredRecord[BackupPointRecord], SnapshotMetadata]:
-        """Return the newest snapshot with the requested name. Raises SnapshotNotFoundError if there is none."""
-        found = [one for one in await self._found(request) if one[1].name == request.name]
+        """Return the newest snapshot with this name or exact name. Raises SnapshotNotFoundError if there is none."""
+        found = [
+            (stored, snapshot)
+            for stored, snapshot in await self._found(request)
+            if request.name in (snapshot.name, exact_snapshot_name(snapshot.name, snapshot.created_ms))
+        ]
         if not found:
             raise SnapshotNotFoundError(request.name)
         return found[-1]

@@ -13,32 +13,37 @@ import { openRestore } from "./restore.js";
 /** @typedef {{dbName: string, collectionName: string}} Target */
 /** @typedef {{collectionName: string, dropped: boolean, snapshotName: string, description: string}} Restorable */
 /** @typedef {Restorable & {earliest: string, latest: string, expires: string}} Range */
-/** @typedef {Restorable & {created: string}} Snapshot */
+/** @typedef {Restorable & {created: string, exactName: string}} Snapshot */
 /** @typedef {{historySeconds: number, ranges: Range[], snapshots: Snapshot[]}} History */
 
 const DATABASES_MAX = 64;
 
 /**
- * Fetch the history of a collection, without the snapshots of others that had its name.
+ * Fetch the history of a collection or alias, without the snapshots of others that had its name.
  * @param {Target} target
  * @param {AbortSignal} [signal]
  * @returns {Promise<History>}
  */
 export async function fetchHistory({ dbName, collectionName }, signal) {
-  /** @type {History} */
-  const history = await call("elanus/history", { dbName, collectionName }, { signal });
-  const snapshots = history.snapshots.filter((one) => !one.dropped && one.collectionName === collectionName);
+  /** @type {[History, Target]} */
+  const [history, described] = await Promise.all([
+    call("elanus/history", { dbName, collectionName }, { signal }),
+    call("collections/describe", { dbName, collectionName, schemaOnly: true }, { signal }),
+  ]);
+  const snapshots = history.snapshots.filter((one) => !one.dropped && one.collectionName === described.collectionName);
   return { ...history, snapshots };
 }
 
 /**
  * Open the dialog that restores an existing collection.
  * @param {Target} target
- * @param {string} [snapshotName] The snapshot to propose.
+ * @param {Snapshot} [chosen] The snapshot to propose.
  */
-export async function offerRestore(target, snapshotName) {
+export async function offerRestore(target, chosen) {
   const history = await fetchHistory(target);
-  const chosen = history.snapshots.find((one) => one.snapshotName === snapshotName);
+  if (chosen && !history.snapshots.some((one) => one.exactName === chosen.exactName)) {
+    throw new Error(`${target.collectionName} no longer has this snapshot.`);
+  }
   openRestore(target, history, chosen);
 }
 
@@ -80,7 +85,7 @@ async function listDropped(dbName, signal) {
     const restore = () => openRestore(target, own, state);
     const actions = [
       can("RestoreSnapshot") && button("Restore…", restore, { kind: "small" }),
-      "created" in state && can("DropSnapshot") && dropSnapshotButton(target, state.snapshotName),
+      "created" in state && can("DropSnapshot") && dropSnapshotButton(target, state),
     ];
     return { dbName, state, actions };
   });
@@ -88,15 +93,15 @@ async function listDropped(dbName, signal) {
 
 /**
  * @param {Target} target
- * @param {string} snapshotName
+ * @param {Snapshot} snapshot
  */
-export function dropSnapshotButton(target, snapshotName) {
+export function dropSnapshotButton(target, { snapshotName, exactName }) {
   return removeButton("trash", {
     title: `Drop snapshot ${snapshotName}`,
     warning: "The collection can no longer be restored to this state.",
     typed: snapshotName,
     submit: "Drop snapshot",
-    action: () => call("snapshots/drop", { ...target, snapshotName }).then(() => `Dropped ${snapshotName}`),
+    action: () => call("snapshots/drop", { ...target, snapshotName: exactName }).then(() => `Dropped ${snapshotName}`),
   });
 }
 

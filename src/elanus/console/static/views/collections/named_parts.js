@@ -3,6 +3,7 @@
 /** @import {Child} from "../../lib/dom.js" */
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Target} from "../../lib/schema.js" */
+/** @import {Snapshot} from "./history.js" */
 import { card, deferred, padded } from "../../components/blocks.js";
 import { iconButton, input, labelled } from "../../components/controls.js";
 import { confirmDestroy, openForm, removeButton } from "../../components/dialog.js";
@@ -12,13 +13,14 @@ import { h } from "../../lib/dom.js";
 import { count, sentenceCase } from "../../lib/format.js";
 import { dropSnapshotButton, fetchHistory, offerRestore, undoNote } from "./history.js";
 
+/** @typedef {string | Snapshot} Part */
 /**
  * @typedef {object} Kind
  * @property {string} noun
  * @property {string} plural Also the first part of its routes.
  * @property {string} listPrivilege
- * @property {(target: Target, signal: AbortSignal) => Promise<string[]>} [list] By default, its route `list` is called.
- * @property {(can: Context["can"], target: Target, name: string) => Child} actions
+ * @property {(target: Target, signal: AbortSignal) => Promise<Part[]>} [list] By default, its route `list` is called.
+ * @property {(can: Context["can"], target: Target, part: any) => Child} actions
  */
 
 const NAMES_SHOWN = 200;
@@ -30,7 +32,7 @@ const KINDS = [
     noun: "snapshot",
     plural: "snapshots",
     listPrivilege: "ListSnapshots",
-    list: async (target, signal) => (await fetchHistory(target, signal)).snapshots.map((one) => one.snapshotName),
+    list: async (target, signal) => (await fetchHistory(target, signal)).snapshots,
     actions: snapshotActions,
   },
 ];
@@ -60,9 +62,12 @@ function namesCard({ can, signal }, target, { noun, plural, list, actions }) {
     };
     openForm({ title: `New ${noun}`, content: [labelled("Name", box)], submit: "Create", action });
   };
-  /** @param {string} name */
-  const item = (name) => h("li", "", h("span", "", name), h("div", "inline", actions(can, target, name)));
-  /** @type {Promise<string[]>} */
+  /** @param {Part} part */
+  const item = (part) => {
+    const name = typeof part === "string" ? part : part.snapshotName;
+    return h("li", "", h("span", "", name), h("div", "inline", actions(can, target, part)));
+  };
+  /** @type {Promise<Part[]>} */
   const listed = list?.(target, signal) ?? call(`${plural}/list`, target, { signal });
   const content = listed.then((names) => {
     if (!names.length) return padded(h("p", "muted", `No ${plural}`));
@@ -127,9 +132,10 @@ function aliasActions(can, target, aliasName) {
 }
 
 /** @type {Kind["actions"]} */
-function snapshotActions(can, target, name) {
+function snapshotActions(can, target, snapshot) {
+  const restore = () => offerRestore(target, snapshot);
   return [
-    can("RestoreSnapshot") && iconButton("again", `Restore snapshot ${name}`, () => offerRestore(target, name)),
-    can("DropSnapshot") && dropSnapshotButton(target, name),
+    can("RestoreSnapshot") && iconButton("again", `Restore snapshot ${snapshot.snapshotName}`, restore),
+    can("DropSnapshot") && dropSnapshotButton(target, snapshot),
   ];
 }

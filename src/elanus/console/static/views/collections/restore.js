@@ -26,11 +26,11 @@ export function openRestore(target, { ranges, snapshots }, chosen = ranges.at(-1
   const proposed = "latest" in chosen ? chosen : ranges.at(-1);
   /** @type {[string, string][]} */
   const choices = snapshots.map((one) => [
-    one.snapshotName,
+    one.exactName,
     `The snapshot ${one.snapshotName} of ${localTime(one.created)}`,
   ]);
   if (proposed) choices.unshift(["", "A point in time"]);
-  const source = select(choices, "latest" in chosen ? "" : chosen.snapshotName, { onchange: showTimes });
+  const source = select(choices, "latest" in chosen ? "" : chosen.exactName, { onchange: showTimes });
   const time = input({
     type: "datetime-local",
     step: 1,

@@ -74,6 +74,14 @@ def test_an_oidc_token_reads_as_its_fixed_principal(deployed: LocalServer, open_
     confirm(tab, "Sign in", "You read and write as the principal north")
     assert keys_shown(tab) == ["0", "2"]
     expect(tab.button("View as…")).to_have_count(0)
+    expect(tab.button("Show all rows")).to_have_count(0)
+
+    rest(deployed.uri, "roles/grant_privilege_v2", target | grant | {"privilege": "SkipRLS"}, ROOT)
+    tab.open("/collections/default/tenants")
+    confirm(tab, "Show all rows", "Row policies are skipped")
+    assert keys_shown(tab) == ["0", "1", "2", "3"]
+    confirm(tab, "Show my rows", "You read and write as the principal north")
+    assert keys_shown(tab) == ["0", "2"]
     tab.open("/access")
     tab.shows("User oidc:kim")
 

@@ -3,7 +3,7 @@
 /** @typedef {{rlsPrincipal?: string, skipRls?: boolean}} Viewer The members that say so in a request. */
 /** @typedef {{dbName: string, collectionName: string}} Names */
 
-/** @type {Map<string, Viewer>} */
+/** @type {Map<string, Viewer | undefined>} */
 const viewers = new Map();
 let fixedPrincipal = "";
 
@@ -18,11 +18,12 @@ export const isPrincipalFixed = () => fixedPrincipal !== "";
 const keyOf = ({ dbName, collectionName }) => `${dbName}.${collectionName}`;
 
 /** @type {(names: Names) => Viewer | undefined} */
-export const viewerOf = (names) => (fixedPrincipal ? { rlsPrincipal: fixedPrincipal } : viewers.get(keyOf(names)));
+export const viewerOf = (names) =>
+  viewers.get(keyOf(names)) ?? (fixedPrincipal ? { rlsPrincipal: fixedPrincipal } : undefined);
 
 /**
  * @param {Names} names
- * @param {Viewer} viewer
+ * @param {Viewer} [viewer] Without one, the choice is forgotten.
  */
 export function setViewer(names, viewer) {
   viewers.set(keyOf(names), viewer);

@@ -247,7 +247,6 @@ function tagValue(box) {
  * @param {Collection} collection
  */
 function viewerButtons({ can, user }, { target, isForced }) {
-  if (isPrincipalFixed()) return null;
   const choose = () => {
     const isConfined = !can("ActAsPrincipal");
     const name = input({ required: true, value: target.rlsPrincipal ?? (isConfined ? user : "") });
@@ -258,11 +257,15 @@ function viewerButtons({ can, user }, { target, isForced }) {
     };
     openForm({ title: "View as a principal", content: [labelled("Principal", name, hint)], submit: "View", action });
   };
-  const skip = () => {
-    setViewer(target, { skipRls: true });
+  /** @param {{skipRls: true}} [viewer] */
+  const show = (viewer) => {
+    setViewer(target, viewer);
     refresh();
   };
-  return [button("View as…", choose), can("SkipRLS") && !isForced && !target.skipRls && button("Show all rows", skip)];
+  return [
+    isPrincipalFixed() ? target.skipRls && button("Show my rows", () => show()) : button("View as…", choose),
+    can("SkipRLS") && !isForced && !target.skipRls && button("Show all rows", () => show({ skipRls: true })),
+  ];
 }
 
 /**

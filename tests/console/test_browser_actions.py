@@ -240,12 +240,27 @@ def test_a_text_is_searched_as_typed_and_its_correction_is_a_link(uri: str, open
     tab = open_tab(uri)
     tab.open("/collections/default/birds/search?q=kestrle+<b>")
     tab.shows("0 hits in words")
+    tab.shows("searched as typed")
     expect(tab.page.locator(".code")).not_to_contain_text("correct_typos")
     tab.check_accessible()
-    tab.page.get_by_role("link", name="Search for “kestrel <b>” instead").click()
+    with tab.page.expect_request_finished(lambda request: "correct_typos" in (request.post_data or "")):
+        tab.page.get_by_role("link", name="Search for “kestrel <b>” instead").click()
     expect(tab.page.locator(".hits mark")).to_have_text("kestrel")
     expect(tab.field("Query")).to_have_value("kestrel <b>")
     expect(tab.page.get_by_text("searched as typed")).to_have_count(0)
+
+    searches: list[str | None] = []
+
+    def allow_one(route: Route) -> None:
+        searches.append(route.request.post_data)
+        if len(searches) > 1:
+            refuse(route)
+        else:
+            route.continue_()
+
+    tab.page.route("**/elanus/explain/search", allow_one)
+    tab.open("/collections/default/birds/search?q=owl")
+    assert keys_shown(tab, ".hits") == ["2"]
 
 
 def test_the_map_follows_writes_and_exports_its_own_filter(uri: str, open_tab: OpenTab) -> None:

@@ -44,17 +44,17 @@ export async function render(context, collection) {
     results.ariaBusy = "true";
     form.setFilterError("");
     try {
-      const [spelling, ...explained] = await Promise.all([
-        suggestSpelling(source, search, signal),
-        ...search.settings.map((setting) => runSearch(source, search, setting, signal)),
-      ]);
+      const explained = await Promise.all(search.settings.map((setting) => runSearch(source, search, setting, signal)));
       signal.throwIfAborted();
       fill(
         results,
         explained.some(({ request }) => request.isWordsOnly) && notice("warn", WORDS_ONLY),
-        spelling !== "" && spellingOffer(collection, search, spelling),
         outcome({ ...context, signal }, collection, search, explained, () => run(search)),
       );
+      // This is a search too, so before the hits it could use up their rate limit.
+      suggestSpelling(source, search, signal).then((spelling) => {
+        if (spelling && !signal.aborted) results.prepend(spellingOffer(collection, search, spelling));
+      });
     } catch (error) {
       if (isAbort(error)) return;
       const isInFilter = search.filter && isFilterError(messageOf(error));

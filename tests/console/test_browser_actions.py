@@ -120,14 +120,48 @@ def test_a_creation_is_new_and_whole_or_does_not_happen(uri: str, open_tab: Open
     start_creation()
     tab.page.route("**/collections/load", refuse, times=1)
     confirm(tab, "Create", "refused by the test")
+    tab.shows("The new collection twice was dropped again")
     assert "twice" not in rest(uri, "collections/list")
     confirm(tab, "Create", "Created twice")
     start_creation()
     confirm(tab, "Create", "twice exists already")
+    tab.field("Name").fill("slow")
+    tab.page.route(
+        "**/collections/load", lambda route: route.fulfill(json={"code": 10001, "message": "timeout"}), times=1
+    )
+    confirm(tab, "Create", "slow was created, but may not be loaded")
+    assert "slow" in rest(uri, "collections/list")
     tab.open("/collections/default/twice/schema")
     tab.button("New partition").click()
     tab.field("Name").fill("_default")
     confirm(tab, "Create", "_default exists already")
+
+
+def test_a_user_without_load_indexes_a_new_collection_and_drops_a_partition(guarded: str, open_tab: OpenTab) -> None:
+    privileges = ("CreateCollection", "CreateIndex", "DropPartition", "Release", "ShowPartitions", "GetLoadState")
+    add_user(guarded, "maker", *((one, "default", "*") for one in privileges))
+    tab, target = open_as(open_tab(guarded), f"maker:{PASSWORD}", "/collections"), {"collectionName": "made"}
+    tab.button("New collection").click()
+    tab.field("Name").fill("made")
+    confirm(tab, "Create", "Created made. Loading it needs the privilege Load.")
+    assert rest(guarded, "indexes/list", target, ROOT) == ["vector"]
+
+    for name in ("first", "second"):
+        rest(guarded, "partitions/create", target | {"partitionName": name}, ROOT)
+    rest(guarded, "collections/load", target, ROOT)
+    wait_until(lambda: rest(guarded, "collections/get_load_state", target, ROOT)["loadState"] == "LoadStateLoaded")
+
+    def drop(name: str, message: str) -> None:
+        tab.open("/collections/default/made/schema")
+        tab.button(f"Drop partition {name}").click()
+        tab.field(f"Type “{name}” to confirm").fill(name)
+        confirm(tab, "Drop partition", message)
+
+    drop("first", "Dropped first")
+    tab.page.route("**/partitions/drop", refuse)
+    tab.page.route("**/partitions/drop", lambda route: route.continue_(), times=1)  # The newer route goes first.
+    drop("second", "second may be released")
+    assert "403" in tab.errors.pop()
 
 
 def test_an_import_that_may_not_write_leaves_no_collection(guarded: str, open_tab: OpenTab) -> None:

@@ -10,6 +10,8 @@ export const LONG_TIMEOUT_S = 3600;
 const TIMEOUT_S = 30;
 /** How much longer than a call's timeout the page waits for the server to report it. */
 const REPLY_MARGIN_S = 15;
+/** Milvus's error code of a timeout. */
+const TIMED_OUT = 10001;
 const ROW_WRITE = /^(entities\/(insert|upsert|delete)|elanus\/(update|undelete|files\/import))$/;
 
 /** @typedef {{signal?: AbortSignal, timeoutS?: number}} CallOptions */
@@ -126,6 +128,11 @@ async function checked(response) {
 /** @param {unknown} error */
 export function isAbort(error) {
   return error instanceof DOMException && error.name === "AbortError";
+}
+
+/** @param {unknown} error Return whether the server refused the call. After a timeout, it may still carry it out. */
+export function isRefusal(error) {
+  return error instanceof ApiError && error.code !== 0 && error.code !== TIMED_OUT;
 }
 
 /** @param {unknown} error */

@@ -3,19 +3,16 @@
 import { call, messageOf } from "./api.js";
 
 /**
- * Run the rest of a change whose first call has succeeded. If it fails, undo that call, and throw its error.
+ * Run the rest of a change whose first call has succeeded. If it fails, undo that call, and throw an Error.
  * @param {() => Promise<unknown>} rest
- * @param {() => Promise<unknown>} undo
+ * @param {(error: unknown) => Promise<string>} undo Returns what the error adds about it.
  * @param {string} leftover What the error adds if the undo fails too.
  */
 export async function finishOrUndo(rest, undo, leftover) {
   try {
     await rest();
   } catch (error) {
-    await undo().catch(() => {
-      throw new Error(`${messageOf(error)}\n${leftover}`);
-    });
-    throw error;
+    throw new Error(`${messageOf(error)}\n${await undo(error).catch(() => leftover)}`);
   }
 }
 

@@ -2,7 +2,7 @@
 
 import { button, checkbox, iconButton, input, labelled, select } from "../../components/controls.js";
 import { openForm } from "../../components/dialog.js";
-import { call } from "../../lib/api.js";
+import { call, isRefusal } from "../../lib/api.js";
 import { finishOrUndo, requireNew } from "../../lib/changes.js";
 import { h } from "../../lib/dom.js";
 import { collectionHref, navigate } from "../../lib/router.js";
@@ -62,7 +62,7 @@ export function openCreateCollection(databases) {
 }
 
 /**
- * Create a collection, and index and load it if the user may. Return the message of success.
+ * Create a collection, and index and load it as far as the user may. Return the message of success.
  * @param {{dbName: string, collectionName: string}} target
  * @param {object} schema
  * @param {object[]} indexParams
@@ -72,14 +72,21 @@ async function create(target, schema, indexParams) {
   const { can } = await rightsOn(target);
   await requireNew("collections", { dbName }, collectionName);
   await call("collections/create", { ...target, schema });
-  if (!can("CreateIndex") || !can("Load"))
-    return `Created ${collectionName}. Loading it needs the privileges CreateIndex and Load.`;
+  if (!can("CreateIndex")) return `Created ${collectionName} without indexes, which need the privilege CreateIndex.`;
+  const leftover = `${collectionName} was created, but may not be loaded. Index and load it on its page, or drop it.`;
   await finishOrUndo(
-    () => call("indexes/create", { ...target, indexParams }).then(() => call("collections/load", target)),
-    () => call("collections/drop", target),
-    `${collectionName} was created, but is not loaded. Index and load it on its page, or drop it.`,
+    async () => {
+      await call("indexes/create", { ...target, indexParams });
+      if (can("Load")) await call("collections/load", target);
+    },
+    async (error) => {
+      if (!isRefusal(error)) return leftover;
+      await call("collections/drop", target);
+      return `The new collection ${collectionName} was dropped again.`;
+    },
+    leftover,
   );
-  return `Created ${collectionName}`;
+  return `Created ${collectionName}${can("Load") ? "" : ". Loading it needs the privilege Load."}`;
 }
 
 /**

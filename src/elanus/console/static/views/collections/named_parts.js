@@ -107,14 +107,14 @@ async function dropPartition(can, target, partitionName) {
   } catch (error) {
     if (!messageOf(error).includes("partition is loaded")) throw error;
   }
-  if (!can("Release") || !can("Load")) {
-    throw new Error(`${partitionName} is loaded. Have it released first, or ask for the privileges Release and Load.`);
+  if (!can("Release")) {
+    throw new Error(`${partitionName} is loaded. Have it released first, or ask for the privilege Release.`);
   }
   const some = { ...target, partitionNames: [partitionName] };
   await finishOrUndo(
     () => call("partitions/release", some).then(drop),
-    () => call("partitions/load", some),
-    `${partitionName} may be released, so that reads leave out its rows. Load the collection again.`,
+    () => call("partitions/load", some).then(() => `${partitionName} is loaded again.`),
+    `${partitionName} may be released, so that reads leave out its rows until the collection is loaded again.`,
   );
 }
 

@@ -491,7 +491,7 @@ def test_a_proposal_marks_the_control_at_fault_or_is_imported(uri: str, open_tab
     table = "id,kind,note,size\n1,bird,a small bird of prey that hovers,300\n2,bird,a large bird of prey that dives,"
     tab.drop_files({"птицы.csv": table, "second.csv": table})
     tab.shows("Only птицы.csv is read")
-    expect(tab.field("Collection")).to_have_value("table")
+    expect(tab.field("Collection")).to_have_value("field")
 
     def check(label: str, message: str) -> None:
         check_marked(tab, "Import 2 rows", label, message)

@@ -74,6 +74,10 @@ def test_import_gives_what_the_command_gives(uri: str, tmp_path: Path, name: str
     assert rows_of(uri, name[0]) == rows_of(uri, f"{name[0]}_command")
 
 
+def test_a_collection_gets_the_name_that_the_command_gives(uri: str) -> None:
+    assert rest(uri, "elanus/files/import", upload("2024.csv", CSV))["collectionName"] == "field_2024"
+
+
 def test_invalid_rows_fail_an_import_unless_they_are_skipped(uri: str) -> None:
     request = upload("../../birds.csv", CSV)
     proposal = rest(uri, "elanus/files/propose", request)["proposal"]

@@ -57,12 +57,6 @@ def _read_choices(body: FileBody, found: SurveyResult, *, is_new: bool) -> Table
     return TableChoices(declared=declared, layout=layout, spelling=(body.decimal, body.dates), states_key=states_key)
 
 
-def _propose_name(file_name: str) -> str:
-    """Return a collection's name. That of a file without a leading ASCII letter begins with `table`."""
-    name = collection_name([file_name])
-    return name if "field" in file_name.lower() else re.sub(r"^field", "table", name)
-
-
 class ImportJob:
     """One import. The route calls `read_file` or `read_demo`, then `begin_writes`, then `next_write` until the end.
 
@@ -93,7 +87,7 @@ class ImportJob:
         target = None if described is None else decode(described, CollectionReply)
         existing = None if target is None else record_chosen_key(target.schema, found.table_columns, body.key)
         table, choices = Table(sources, found), _read_choices(body, found, is_new=target is None)
-        proposed = table.propose(_propose_name(body.file_name), choices, existing)
+        proposed = table.propose(collection_name([body.file_name]), choices, existing)
         plan = TablePlan(table, proposed, choices, TargetFacts(existing, accepts_extra_inputs=True))
         if body.key and existing is not None and body.key not in (plan.key_column, plan.proposal.key_name):
             raise ProposalError(Note(f"{body.key} is not the key of {existing.name}: leave out ", Option("key")))

@@ -306,10 +306,40 @@ def test_the_map_follows_writes_and_exports_its_own_filter(uri: str, open_tab: O
     rest(uri, "entities/insert", {"collectionName": "mapped", "data": [{"id": 99, "vector": [2, 1]}]})
     tab.open(view)
     expect(caption).to_contain_text("16 rows")
+    expect(caption.get_by_text("Out of date")).to_be_hidden()
     tab.button("Export").click()
     expect(tab.field("Filter")).to_have_value("id > 4")
     tab.field("Filter").fill("id >")
     confirm(tab, "Download", "The filter is incomplete")
+
+
+def test_a_small_change_only_marks_the_map(uri: str, open_tab: OpenTab) -> None:
+    create(uri, "steady", {"kind": TEXT}, [{"id": key, "kind": "rare" if key < 2 else "common"} for key in range(50)])
+    tab = open_tab(uri)
+    caption, view = tab.page.locator(".caption"), "/collections/default/steady/map?colour=kind"
+
+    def check(rows: str, *, is_outdated: bool) -> None:
+        expect(caption).to_contain_text(rows)
+        expect(caption.get_by_text("Out of date")).to_be_visible(visible=is_outdated)
+
+    tab.open(view)
+    rest(uri, "entities/insert", {"collectionName": "steady", "data": [{"id": 50, "vector": [2, 1], "kind": "new"}]})
+    tab.open(view)
+    check("50 rows", is_outdated=True)
+    tab.drop_files({"one.jsonl": json.dumps({"id": 51, "vector": [3, 1], "kind": "new"})})
+    confirm(tab, "Import 1 row", "of 52 rows")
+    tab.open(view)
+    check("52 rows", is_outdated=False)
+
+    tab.page.get_by_title("rare").click()
+    tab.page.locator(".hits [data-key='0']").click()
+    tab.button("Edit").click()
+    tab.field("kind VarChar").fill("edited")
+    tab.button("Save").click()
+    check("52 rows", is_outdated=True)
+    tab.shows("2 rows selected")
+    tab.open(view)
+    check("52 rows", is_outdated=True)
 
 
 @pytest.mark.soak

@@ -36,6 +36,8 @@ export const events = new EventTarget();
 let authorization = "";
 /** How often this page has written rows. What it has derived from rows is out of date once this changes. */
 export let writeCount = 0;
+/** How many of those writes were imports. */
+export let importCount = 0;
 
 /** @param {string} header The `Authorization` header of all later calls. */
 export function authorize(header) {
@@ -110,6 +112,7 @@ async function post(route, body, { signal, timeoutS = TIMEOUT_S }) {
     throw new ApiError("The server does not respond. Check that it is running, and try again.", 0);
   } finally {
     if (ROW_WRITE.test(route)) writeCount++;
+    if (route === "elanus/files/import") importCount++;
   }
 }
 

@@ -11,7 +11,6 @@ import { plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { clock, count, counted } from "../../lib/format.js";
-import { refresh } from "../../lib/router.js";
 import { scalarOutputs } from "../../lib/schema.js";
 import { latest } from "../../lib/tasks.js";
 import { openRow } from "../data/row.js";
@@ -21,7 +20,8 @@ import { MapCanvas } from "./canvas.js";
 import { categories, valuesOf } from "./colours.js";
 import { locateHits } from "./hits.js";
 
-/** @typedef {{field: string, ids: Key[], x: number[], y: number[], rowCount: number, drawnMs: number}} VectorMap */
+/** @typedef {{field: string, ids: Key[], x: number[], y: number[], rowCount: number}} Projection */
+/** @typedef {Projection & {drawnMs: number, writeCount: number}} VectorMap */
 
 const LISTED_MAX = 100;
 const HOVER_DELAY_MS = 80;
@@ -44,10 +44,20 @@ export function explorer(context, source, map, search) {
   const canvas = new MapCanvas(map, { onHover, onOpen: (point) => open(map.ids[point]), onSelect }, signal);
   const everything = [{ colour: colour(0), members: [...map.ids.keys()] }];
   const resting = search.q && context.can("Search") ? deferred(pinHits()) : hint();
+  const outdated = h("strong", { hidden: true }, " · Out of date: draw a new sample");
   let hovered = -1;
 
+  function markOutdated() {
+    outdated.hidden = false;
+  }
+
+  function onRowChange() {
+    markOutdated();
+    onSelect([...canvas.selection]);
+  }
+
   /** @param {Key} key */
-  const open = (key) => openRow(context, collection, key, refresh);
+  const open = (key) => openRow(context, collection, key, onRowChange);
   /** @type {(points: number[], signal: AbortSignal) => Promise<Row[]>} */
   const rowsAt = (points, signal) =>
     call(
@@ -144,10 +154,14 @@ export function explorer(context, source, map, search) {
   canvas.groups = everything;
   fill(panel, resting);
   const sampled = map.ids.length < map.rowCount ? `${count(map.ids.length)} of ` : "";
-  const caption = h("small", "caption", sampled, counted(map.rowCount, "row"), ` at ${clock(map.drawnMs)}`);
+  const caption = h("small", "caption", sampled, counted(map.rowCount, "row"), ` at ${clock(map.drawnMs)}`, outdated);
   const stage = h("div", "stage", canvas.element, h("div", "tools", tools), caption, tooltip);
   const side = h("div", { class: "side", tabindex: 0, role: "group", "aria-label": "Legend and rows" }, legend, panel);
-  return { elements: [stage, side], colourBy: (/** @type {string} */ name) => colourBy(name).catch(reportFailure) };
+  return {
+    elements: [stage, side],
+    markOutdated,
+    colourBy: (/** @type {string} */ name) => colourBy(name).catch(reportFailure),
+  };
 }
 
 function hint() {

@@ -6,7 +6,7 @@
 import { empty, failure, loading } from "../../components/blocks.js";
 import { form, iconButton, select } from "../../components/controls.js";
 import { filterBox } from "../../components/filter_box.js";
-import { call, isAbort, LONG_TIMEOUT_S, messageOf, writeCount } from "../../lib/api.js";
+import { call, importCount, isAbort, LONG_TIMEOUT_S, messageOf, writeCount } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { isFilterError } from "../../lib/filter_errors.js";
 import { count } from "../../lib/format.js";
@@ -19,9 +19,11 @@ import { bestColourField } from "./colours.js";
 import { explorer } from "./explorer.js";
 
 const SIZES = ["2000", "10000", "25000", "50000"];
+/** A kept map is drawn again once the number of rows has changed by more than this share. */
+const REDRAWN_SHARE = 0.05;
 
 /**
- * The last map, kept for going back and forth from searches until this page writes rows or their number changes.
+ * The last map, kept for going back and forth from searches until this page imports rows or their number changes much.
  * @type {{request: string, map: VectorMap} | undefined}
  */
 let cached;
@@ -68,19 +70,22 @@ export async function render(context, collection) {
   async function load(isFresh = false) {
     const signal = nextSignal();
     const body = { ...collection.target, field: field.value, limit: Number(size.value), filter: filter.value() };
-    const request = stringify([body, collection.described.collectionID, writeCount]);
+    const request = stringify([body, collection.described.collectionID, importCount]);
     record();
     shown = undefined;
     filter.setError("");
     fill(content, loading("Sampling the rows, and placing similar ones together…"));
     try {
       const kept = !isFresh && cached?.request === request && cached.map;
-      const isCurrent =
-        kept && kept.rowCount === (await countRows({ ...collection.target, filter: body.filter }, signal));
+      const change = kept
+        ? Math.abs(kept.rowCount - (await countRows({ ...collection.target, filter: body.filter }, signal)))
+        : 0;
+      const isKept = kept && change <= REDRAWN_SHARE * kept.rowCount;
       /** @type {VectorMap} */
-      const map = (isCurrent && kept) || {
+      const map = (isKept && kept) || {
         field: body.field,
         drawnMs: Date.now(),
+        writeCount,
         ...(await call("elanus/map", body, { signal, timeoutS: LONG_TIMEOUT_S })),
       };
       if (!map.ids.length) return fill(content, empty("map", "No rows to map", "Insert some, or loosen the filter."));
@@ -88,6 +93,7 @@ export async function render(context, collection) {
       const best = !isColourChosen && (await bestColourField(collection, map.ids, labels, signal));
       if (best && !isColourChosen) colour.value = best;
       shown = explorer({ ...context, signal }, source, map, readSearch(source, current().query));
+      if (isKept && (change || map.writeCount !== writeCount)) shown.markOutdated();
       fill(content, shown.elements);
       recolour();
     } catch (error) {

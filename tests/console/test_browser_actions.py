@@ -222,6 +222,12 @@ def test_a_failed_undo_is_tried_again(uri: str, open_tab: OpenTab) -> None:
     tab.button("Delete selected").click()
     confirm(tab, "Delete 2 rows", "Deleted 1 row of 2.")
 
+    tab.field("Select 3").check()
+    tab.button("Delete selected").click()
+    tab.page.route("**/entities/query", refuse, times=1)
+    confirm(tab, "Delete row", "Deleted up to 1 row")
+    assert list_keys(uri, "undoing", filter="id == 3") == []
+
 
 # --- messages and figures -------------------------------------------------------------------------------------------
 def test_a_frozen_server_is_not_healthy(serve: Callable[..., LocalServer], open_tab: OpenTab) -> None:
@@ -490,6 +496,10 @@ def test_the_administrator_of_another_database_has_its_controls(guarded: str, op
     for view in ("/requests", "/import"):
         tab.open(view)
         expect(tab.page.get_by_role("combobox", name="Database")).to_have_value("sales")
+    listed = {"code": 0, "data": [*(f"other_{number}" for number in range(64)), "sales"]}
+    tab.page.route("**/databases/list", lambda route: route.fulfill(json=listed))
+    tab.open("/import")
+    expect(tab.page.get_by_role("combobox", name="Database")).to_have_value("sales")
 
 
 def test_a_collection_opens_on_a_tab_that_its_user_may_see(guarded: str, open_tab: OpenTab) -> None:

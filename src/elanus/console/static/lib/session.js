@@ -8,8 +8,6 @@ import { authorize, call } from "./api.js";
 import { fixPrincipal } from "./principal.js";
 
 const STORED = "elanus.authorization";
-/** For how many databases the privileges are fetched one by one. */
-const CHECKED_DATABASES_MAX = 64;
 
 /** @type {{login: "none" | "password" | "token", version: string, store: string}} */
 export const server = { login: "none", version: "", store: "" };
@@ -98,7 +96,6 @@ export async function databasesWith(privilege, signal) {
   const [listed, everywhere] = await Promise.all([listDatabases(signal), rightsOn({ dbName: "*" }, signal)]);
   const names = [...new Set(["default", ...listed])]; // A grant to the role public puts no database on the list.
   if (everywhere.can(privilege)) return names;
-  const checked = names.slice(0, CHECKED_DATABASES_MAX);
-  const rights = await Promise.all(checked.map((dbName) => rightsOn({ dbName }, signal)));
-  return checked.filter((_, index) => rights[index].can(privilege));
+  const rights = await Promise.all(names.map((dbName) => rightsOn({ dbName }, signal)));
+  return names.filter((_, index) => rights[index].can(privilege));
 }

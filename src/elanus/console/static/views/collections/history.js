@@ -16,8 +16,6 @@ import { openRestore } from "./restore.js";
 /** @typedef {Restorable & {created: string, exactName: string}} Snapshot */
 /** @typedef {{historySeconds: number, ranges: Range[], snapshots: Snapshot[]}} History */
 
-const DATABASES_MAX = 64;
-
 /**
  * Fetch the history of a collection or alias, without the snapshots of others that had its name.
  * @param {Target} target
@@ -110,7 +108,7 @@ export function dropSnapshotButton(target, { snapshotName, exactName }) {
  * @param {AbortSignal} signal
  */
 export async function droppedCard(signal) {
-  const databases = (await databasesWith("ListSnapshots", signal)).slice(0, DATABASES_MAX);
+  const databases = await databasesWith("ListSnapshots", signal);
   // A database that has gone since must not hide the list of collections.
   const dropped = (await Promise.all(databases.map((name) => listDropped(name, signal).catch(() => [])))).flat();
   if (!dropped.length) return null;

@@ -49,11 +49,11 @@ export async function confirmDeleteRows({ target, key }, keys, after) {
     submit: `Delete ${rows}`,
     async action() {
       const asOf = await undoTime();
-      const storedCount = await countRows(body);
+      const storedCount = await countRows(body).catch(() => null); // A refused query must not block the delete.
       // The server counts the keys of a delete, also those that no row has.
-      const deletedCount = Math.min(storedCount, (await call("entities/delete", body)).deleteCount);
+      const deletedCount = Math.min(storedCount ?? Infinity, (await call("entities/delete", body)).deleteCount);
       const rest = deletedCount < keys.length ? ` of ${keys.length}. The rest is gone already, or protected.` : "";
-      const message = `Deleted ${counted(deletedCount, "row")}${rest}`;
+      const message = `Deleted ${storedCount === null ? "up to " : ""}${counted(deletedCount, "row")}${rest}`;
       if (asOf && deletedCount) offerUndo(message, { ...body, asOf });
       else toast(message);
       return "";

@@ -74,6 +74,16 @@ def test_import_gives_what_the_command_gives(uri: str, tmp_path: Path, name: str
     assert rows_of(uri, name[0]) == rows_of(uri, f"{name[0]}_command")
 
 
+def test_the_exact_name_of_a_snapshot_with_the_longest_name_finds_it_only(uri: str) -> None:
+    target = {"collectionName": "exact"}
+    rest(uri, "collections/create", target | {"dimension": 2})
+    rest(uri, "snapshots/create", named := target | {"snapshotName": "n" * 255})
+    exact = target | {"snapshotName": rest(uri, "elanus/history", target)["snapshots"][0]["exactName"]}
+    rest(uri, "snapshots/drop", exact)
+    rest(uri, "snapshots/create", named)
+    assert "not found" in send(uri, "/v2/vectordb/snapshots/drop", exact).json["message"]
+
+
 def test_a_collection_gets_the_name_that_the_command_gives(uri: str) -> None:
     assert rest(uri, "elanus/files/import", upload("2024.csv", CSV))["collectionName"] == "field_2024"
 

@@ -19,6 +19,7 @@ from elanus.model.timestamp import compose
 
 HISTORY_PROPERTY: Final = "history.seconds"
 HISTORY_S_MAX: Final = 10 * 366 * 86_400
+SNAPSHOT_NAME_LENGTH_MAX: Final = 255
 TIME_PREFIX: Final = "@"
 """Starts a snapshot name that stands for a time."""
 LEASE_PARAMETER: Final = "lease_ms"
@@ -172,7 +173,8 @@ def format_time(time_ms: int) -> str:
 
 def exact_snapshot_name(name: str, created_ms: int) -> str:
     """Return the name that tells a snapshot from those of other collections that have or had its collection's name."""
-    return f"{name}@{format_time(created_ms)}"
+    suffix = f"@{format_time(created_ms)}"
+    return name[: SNAPSHOT_NAME_LENGTH_MAX - len(suffix)] + suffix
 
 
 def timestamp_as_of(time_ms: int) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.model.errors import BadParameterError
-from elanus.model.history import TIME_PREFIX
+from elanus.model.history import SNAPSHOT_NAME_LENGTH_MAX, TIME_PREFIX
 from elanus.model.snapshots import (
     CreateSnapshotRequest,
     PinSnapshotRequest,
@@ -13,7 +13,6 @@ from elanus.model.snapshots import (
 )
 from elanus.nodes.proxy.ddl.names import check_collection
 
-NAME_LENGTH_MAX: Final = 255
 DESCRIPTION_LENGTH_MAX: Final = 4096
 PROTECTION_S_MAX: Final = 7 * 86_400
 PIN_S_MAX: Final = 30 * 86_400
@@ -36,8 +35,8 @@ def check_pin(request: PinSnapshotRequest) -> None:
 def check_snapshot(request: SnapshotRequest) -> None:
     """Validate the names of a snapshot and its collection."""
     check_collection(request)
-    if not 0 < len(request.name) <= NAME_LENGTH_MAX:
-        raise BadParameterError(f"the name of a snapshot has 1 to {NAME_LENGTH_MAX} characters")
+    if not 0 < len(request.name) <= SNAPSHOT_NAME_LENGTH_MAX:
+        raise BadParameterError(f"the name of a snapshot has 1 to {SNAPSHOT_NAME_LENGTH_MAX} characters")
 
 
 def _check_between(name: str, value: int, most: int) -> None:

@@ -14,7 +14,7 @@ import pytest
 from playwright.sync_api import Route, expect
 
 import elanus
-from tests.console.browser import OpenTab, Tab, confirm, go_to, open_as
+from tests.console.browser import OpenTab, Tab, confirm, go_to, keys_shown, open_as
 from tests.console.requests import ROOT, create, rest
 from tests.support.servers import LocalServer
 from tests.support.services import pause_process
@@ -120,14 +120,48 @@ def test_a_creation_is_new_and_whole_or_does_not_happen(uri: str, open_tab: Open
     start_creation()
     tab.page.route("**/collections/load", refuse, times=1)
     confirm(tab, "Create", "refused by the test")
+    tab.shows("The new collection twice was dropped again")
     assert "twice" not in rest(uri, "collections/list")
     confirm(tab, "Create", "Created twice")
     start_creation()
     confirm(tab, "Create", "twice exists already")
+    tab.field("Name").fill("slow")
+    tab.page.route(
+        "**/collections/load", lambda route: route.fulfill(json={"code": 10001, "message": "timeout"}), times=1
+    )
+    confirm(tab, "Create", "slow was created, but may not be loaded")
+    assert "slow" in rest(uri, "collections/list")
     tab.open("/collections/default/twice/schema")
     tab.button("New partition").click()
     tab.field("Name").fill("_default")
     confirm(tab, "Create", "_default exists already")
+
+
+def test_a_user_without_load_indexes_a_new_collection_and_drops_a_partition(guarded: str, open_tab: OpenTab) -> None:
+    privileges = ("CreateCollection", "CreateIndex", "DropPartition", "Release", "ShowPartitions", "GetLoadState")
+    add_user(guarded, "maker", *((one, "default", "*") for one in privileges))
+    tab, target = open_as(open_tab(guarded), f"maker:{PASSWORD}", "/collections"), {"collectionName": "made"}
+    tab.button("New collection").click()
+    tab.field("Name").fill("made")
+    confirm(tab, "Create", "Created made. Loading it needs the privilege Load.")
+    assert rest(guarded, "indexes/list", target, ROOT) == ["vector"]
+
+    for name in ("first", "second"):
+        rest(guarded, "partitions/create", target | {"partitionName": name}, ROOT)
+    rest(guarded, "collections/load", target, ROOT)
+    wait_until(lambda: rest(guarded, "collections/get_load_state", target, ROOT)["loadState"] == "LoadStateLoaded")
+
+    def drop(name: str, message: str) -> None:
+        tab.open("/collections/default/made/schema")
+        tab.button(f"Drop partition {name}").click()
+        tab.field(f"Type “{name}” to confirm").fill(name)
+        confirm(tab, "Drop partition", message)
+
+    drop("first", "Dropped first")
+    tab.page.route("**/partitions/drop", refuse)
+    tab.page.route("**/partitions/drop", lambda route: route.continue_(), times=1)  # The newer route goes first.
+    drop("second", "second may be released")
+    assert "403" in tab.errors.pop()
 
 
 def test_an_import_that_may_not_write_leaves_no_collection(guarded: str, open_tab: OpenTab) -> None:
@@ -188,6 +222,12 @@ def test_a_failed_undo_is_tried_again(uri: str, open_tab: OpenTab) -> None:
     tab.button("Delete selected").click()
     confirm(tab, "Delete 2 rows", "Deleted 1 row of 2.")
 
+    tab.field("Select 3").check()
+    tab.button("Delete selected").click()
+    tab.page.route("**/entities/query", refuse, times=1)
+    confirm(tab, "Delete row", "Deleted up to 1 row")
+    assert list_keys(uri, "undoing", filter="id == 3") == []
+
 
 # --- messages and figures -------------------------------------------------------------------------------------------
 def test_a_frozen_server_is_not_healthy(serve: Callable[..., LocalServer], open_tab: OpenTab) -> None:
@@ -240,12 +280,27 @@ def test_a_text_is_searched_as_typed_and_its_correction_is_a_link(uri: str, open
     tab = open_tab(uri)
     tab.open("/collections/default/birds/search?q=kestrle+<b>")
     tab.shows("0 hits in words")
+    tab.shows("searched as typed")
     expect(tab.page.locator(".code")).not_to_contain_text("correct_typos")
     tab.check_accessible()
-    tab.page.get_by_role("link", name="Search for “kestrel <b>” instead").click()
+    with tab.page.expect_request_finished(lambda request: "correct_typos" in (request.post_data or "")):
+        tab.page.get_by_role("link", name="Search for “kestrel <b>” instead").click()
     expect(tab.page.locator(".hits mark")).to_have_text("kestrel")
     expect(tab.field("Query")).to_have_value("kestrel <b>")
     expect(tab.page.get_by_text("searched as typed")).to_have_count(0)
+
+    searches: list[str | None] = []
+
+    def allow_one(route: Route) -> None:
+        searches.append(route.request.post_data)
+        if len(searches) > 1:
+            refuse(route)
+        else:
+            route.continue_()
+
+    tab.page.route("**/elanus/explain/search", allow_one)
+    tab.open("/collections/default/birds/search?q=owl")
+    assert keys_shown(tab, ".hits") == ["2"]
 
 
 def test_the_map_follows_writes_and_exports_its_own_filter(uri: str, open_tab: OpenTab) -> None:
@@ -257,10 +312,40 @@ def test_the_map_follows_writes_and_exports_its_own_filter(uri: str, open_tab: O
     rest(uri, "entities/insert", {"collectionName": "mapped", "data": [{"id": 99, "vector": [2, 1]}]})
     tab.open(view)
     expect(caption).to_contain_text("16 rows")
+    expect(caption.get_by_text("Out of date")).to_be_hidden()
     tab.button("Export").click()
     expect(tab.field("Filter")).to_have_value("id > 4")
     tab.field("Filter").fill("id >")
     confirm(tab, "Download", "The filter is incomplete")
+
+
+def test_a_small_change_only_marks_the_map(uri: str, open_tab: OpenTab) -> None:
+    create(uri, "steady", {"kind": TEXT}, [{"id": key, "kind": "rare" if key < 2 else "common"} for key in range(50)])
+    tab = open_tab(uri)
+    caption, view = tab.page.locator(".caption"), "/collections/default/steady/map?colour=kind"
+
+    def check(rows: str, *, is_outdated: bool) -> None:
+        expect(caption).to_contain_text(rows)
+        expect(caption.get_by_text("Out of date")).to_be_visible(visible=is_outdated)
+
+    tab.open(view)
+    rest(uri, "entities/insert", {"collectionName": "steady", "data": [{"id": 50, "vector": [2, 1], "kind": "new"}]})
+    tab.open(view)
+    check("50 rows", is_outdated=True)
+    tab.drop_files({"one.jsonl": json.dumps({"id": 51, "vector": [3, 1], "kind": "new"})})
+    confirm(tab, "Import 1 row", "of 52 rows")
+    tab.open(view)
+    check("52 rows", is_outdated=False)
+
+    tab.page.get_by_title("rare").click()
+    tab.page.locator(".hits [data-key='0']").click()
+    tab.button("Edit").click()
+    tab.field("kind VarChar").fill("edited")
+    tab.button("Save").click()
+    check("52 rows", is_outdated=True)
+    tab.shows("2 rows selected")
+    tab.open(view)
+    check("52 rows", is_outdated=True)
 
 
 @pytest.mark.soak
@@ -317,7 +402,7 @@ def test_a_snapshot_is_restored_also_after_its_collection_was_dropped(uri: str, 
     tab = open_tab(uri)
 
     def restore_as(name: str) -> None:
-        expect(tab.field("Restore from")).to_have_value("monday")
+        expect(tab.field("Restore from").locator(":checked")).to_contain_text("The snapshot monday of")
         tab.field("New collection").fill(name)
         confirm(tab, "Restore", "1–2 of 2 rows")
         expect(tab.page.get_by_role("heading", level=1)).to_have_text(name)
@@ -338,6 +423,39 @@ def test_a_snapshot_is_restored_also_after_its_collection_was_dropped(uri: str, 
     tab.check_accessible()
     tab.button("Restore…").click()
     restore_as("saved_second")
+
+
+@pytest.mark.parametrize("older", ["dropped", "live"])
+def test_an_action_reaches_its_own_of_two_snapshots_with_the_same_names(
+    uri: str, open_tab: OpenTab, older: str
+) -> None:
+    name, nightly = f"docs_{older}", {"snapshotName": "nightly"}
+    rest(uri, "databases/create", database := {"dbName": name})
+    target, successor = database | {"collectionName": name}, database | {"collectionName": "successor"}
+    for key, one in enumerate((target, successor) if older == "dropped" else (successor, target)):
+        rest(uri, "collections/create", one | {"dimension": 2})
+        rest(uri, "entities/insert", one | {"data": [{"id": key, "vector": [1, 2]}]})
+        rest(uri, "snapshots/create", one | nightly)
+    rest(uri, "collections/drop", target)
+    rest(uri, "collections/rename", successor | {"newCollectionName": name})
+    rest(uri, "aliases/create", target | {"aliasName": "current"})
+    tab = open_tab(uri)
+
+    def click(view: str, row: str, button: str) -> None:
+        tab.open(view)
+        tab.page.locator("tr, li").filter(has_text=row).get_by_role("button", name=button).click()
+
+    tab.open(f"/collections/{name}/current/schema")
+    expect(tab.page.get_by_role("list", name="Snapshots")).to_have_text("nightly")
+    place = ("/collections", name) if older == "dropped" else (f"/collections/{name}/{name}/schema", "nightly")
+    click(*place, "Restore")
+    confirm(tab, "Restore", "1–1 of 1 row")
+    assert keys_shown(tab) == ["0"]
+    click(*place, "Drop snapshot")
+    tab.field("Type “nightly” to confirm").fill("nightly")
+    confirm(tab, "Drop snapshot", "Dropped nightly")
+    assert [one["dropped"] for one in rest(uri, "elanus/history", target)["snapshots"]] == [older == "live"]
+    rest(uri, "snapshots/drop", target | nightly)
 
 
 @pytest.mark.soak
@@ -378,6 +496,10 @@ def test_the_administrator_of_another_database_has_its_controls(guarded: str, op
     for view in ("/requests", "/import"):
         tab.open(view)
         expect(tab.page.get_by_role("combobox", name="Database")).to_have_value("sales")
+    listed = {"code": 0, "data": [*(f"other_{number}" for number in range(64)), "sales"]}
+    tab.page.route("**/databases/list", lambda route: route.fulfill(json=listed))
+    tab.open("/import")
+    expect(tab.page.get_by_role("combobox", name="Database")).to_have_value("sales")
 
 
 def test_a_collection_opens_on_a_tab_that_its_user_may_see(guarded: str, open_tab: OpenTab) -> None:
@@ -409,7 +531,7 @@ def test_a_proposal_marks_the_control_at_fault_or_is_imported(uri: str, open_tab
     table = "id,kind,note,size\n1,bird,a small bird of prey that hovers,300\n2,bird,a large bird of prey that dives,"
     tab.drop_files({"птицы.csv": table, "second.csv": table})
     tab.shows("Only птицы.csv is read")
-    expect(tab.field("Collection")).to_have_value("table")
+    expect(tab.field("Collection")).to_have_value("field")
 
     def check(label: str, message: str) -> None:
         check_marked(tab, "Import 2 rows", label, message)

@@ -10,6 +10,8 @@ export const LONG_TIMEOUT_S = 3600;
 const TIMEOUT_S = 30;
 /** How much longer than a call's timeout the page waits for the server to report it. */
 const REPLY_MARGIN_S = 15;
+/** Milvus's error code of a timeout. */
+const TIMED_OUT = 10001;
 const ROW_WRITE = /^(entities\/(insert|upsert|delete)|elanus\/(update|undelete|files\/import))$/;
 
 /** @typedef {{signal?: AbortSignal, timeoutS?: number}} CallOptions */
@@ -34,6 +36,8 @@ export const events = new EventTarget();
 let authorization = "";
 /** How often this page has written rows. What it has derived from rows is out of date once this changes. */
 export let writeCount = 0;
+/** How many of those writes were imports. */
+export let importCount = 0;
 
 /** @param {string} header The `Authorization` header of all later calls. */
 export function authorize(header) {
@@ -108,6 +112,7 @@ async function post(route, body, { signal, timeoutS = TIMEOUT_S }) {
     throw new ApiError("The server does not respond. Check that it is running, and try again.", 0);
   } finally {
     if (ROW_WRITE.test(route)) writeCount++;
+    if (route === "elanus/files/import") importCount++;
   }
 }
 
@@ -126,6 +131,11 @@ async function checked(response) {
 /** @param {unknown} error */
 export function isAbort(error) {
   return error instanceof DOMException && error.name === "AbortError";
+}
+
+/** @param {unknown} error Return whether the server refused the call. After a timeout, it may still carry it out. */
+export function isRefusal(error) {
+  return error instanceof ApiError && error.code !== 0 && error.code !== TIMED_OUT;
 }
 
 /** @param {unknown} error */

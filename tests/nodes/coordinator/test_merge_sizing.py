@@ -203,7 +203,7 @@ def test_a_clients_rewrite_that_does_not_fit_is_divided(monkeypatch: pytest.Monk
         client = await load(world, 1)
         await client.delete(f"id in {list(range(400))}")
         await client.flush()
-        await world.sleep(world.process.leader.background.limits.retention_ms / 1000 + 60)
+        await world.sleep(OPTIONS.retention_ms / 1000 + 60)
         monkeypatch.setattr("elanus.nodes.data.node.merge_bytes", lambda _, count, *more: 300 * MIB // count)
         await compact(world, client)
         assert await count_rows(world, client) == [2000, 2000]

@@ -151,6 +151,7 @@ class BackgroundTasks:
         self.shards = shards
         self.owner_calls = owner_calls
         self.slots = slots
+        self.is_index_dropped = catalog.is_index_dropped
         self.room = DataRoom(context, slots.peers)
         self.limits = limits
         self.guard = elected(term)

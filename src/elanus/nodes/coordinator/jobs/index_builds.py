@@ -6,6 +6,7 @@ A build on a small segment waits while its partition has growing rows, with whic
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence, Set
+from functools import partial
 from typing import Final, NamedTuple
 
 from elanus.base.errors import ElanusError, TooLargeError, check
@@ -169,10 +170,6 @@ class IndexBuilds:
                 return None
             return (collection, found) if self.needs_index(collection, found, definition) else None
 
-        def is_dropped() -> bool:
-            collection = self._tasks.collection(planned.collection_id)
-            return collection is None or all(one.index_id != definition.index_id for one in collection.built_indexes)
-
         field = _field(planned, definition)
         try:
             file = await self._tasks.slots.build(
@@ -180,7 +177,7 @@ class IndexBuilds:
                 build_s(entry, field),
                 definition,
                 newest,
-                is_dropped=is_dropped,
+                is_dropped=partial(self._tasks.is_index_dropped, planned.collection_id, definition.index_id),
                 cores=build_cores(field),
                 inputs=inputs,
                 is_urgent=not inputs,

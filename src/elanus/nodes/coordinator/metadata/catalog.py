@@ -260,6 +260,13 @@ class Catalog:
         names = sorted(self._names.get(database_id, {}).items())
         return [self.collections[collection_id].record for _, collection_id in names]
 
+    def is_index_dropped(self, collection_id: int, index_id: int) -> bool:
+        """Return whether the index, or its collection, is gone or going."""
+        stored = self.collections.get(collection_id)
+        if stored is None or stored.record.state is not CollectionState.CREATED:
+            return True
+        return all(index.index_id != index_id for index in stored.record.built_indexes)
+
     def collection_count(self, database_id: int | None = None) -> int:
         """Return the number of collections in one database, or in all, without those that are being dropped."""
         if database_id is None:

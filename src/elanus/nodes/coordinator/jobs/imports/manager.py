@@ -596,8 +596,10 @@ class ImportManager:
 
         field = self._existing(job).schema.field_by_id(definition.field_id)
         estimated_s = 0.0 if field is None else build_s(entry, field)
+        is_dropped = partial(self._catalog.is_index_dropped, job.collection_id, definition.index_id)
         try:
-            file = await self._run_abortable(job, self._workers.build(vchannel, estimated_s, definition, newest))
+            build = self._workers.build(vchannel, estimated_s, definition, newest, is_dropped=is_dropped)
+            file = await self._run_abortable(job, build)
         except (IndexBuildError, TooLargeError) as error:
             self._context.events.warning("import.not_indexed", job=job.job_id, error=error.message)
             return

@@ -56,7 +56,23 @@ def hits_of(queries: list[list[tuple[int, float]]], strings: bool) -> Hits:
 def test_hits_are_merged_as_if_sorted_one_by_one(
     parts: Any, query_count: int, limit: int, larger: bool, strings: bool
 ) -> None:
-    parts = [part[:query_count] for part in parts]
+    check_merge([part[:query_count] for part in parts], limit, larger, strings)
+
+
+@pytest.mark.parametrize("key_count", [30, 10**9])
+@pytest.mark.parametrize("strings", [False, True])
+def test_a_large_batch_with_ties_is_merged_in_the_same_way(key_count: int, strings: bool) -> None:
+    random = np.random.default_rng(key_count)
+
+    def draw_hits() -> list[tuple[int, float]]:
+        keys = 10**9 + random.integers(key_count, size=random.integers(12))  # They sort as strings do.
+        return [(key, int(random.integers(-8, 8)) / 4) for key in keys.tolist()]
+
+    check_merge([[draw_hits() for _ in range(40)] for _ in range(8)], 10, strings, strings)
+
+
+def check_merge(parts: Any, limit: int, larger: bool, strings: bool) -> None:
+    query_count = len(parts[0])
     merged = merge_hits([hits_of(part, strings) for part in parts], query_count, limit, larger)
     expected = []
     for query in range(query_count):

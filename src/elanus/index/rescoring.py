@@ -30,8 +30,8 @@ from elanus.index.contract import BestRows, Bools, Floats, RowMask, Rows
 from elanus.index.known_scores import KnownScores, score_rows
 from elanus.index.plans import Estimator, IndexPlanner, VectorSearch, VectorSearchPlan, find_margin
 from elanus.index.range_plans import RANGE_FACTORS, scan_range
-from elanus.index.scan.brute_force import SPARSE_SHARE, best_of
-from elanus.index.vectors import Vectors
+from elanus.index.scan.brute_force import best_of
+from elanus.index.vectors import SPARSE_SHARE, Vectors
 from elanus.model.types import Metric
 
 READ_ROW_US: Final = 20.0

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
+from unittest.mock import Mock
+
 import numpy as np
 import numpy.typing as npt
 import pytest
@@ -9,7 +12,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.index.contract import BestRows, RowMask
-from elanus.index.scan.brute_force import FEW_QUERIES, best_of, cost_us, score_all, search_exact, search_rows
+from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN
+from elanus.index.scan.brute_force import (
+    FEW_QUERIES,
+    RowPart,
+    best_of,
+    cost_us,
+    merge_best_rows,
+    score_all,
+    search_exact,
+    search_rows,
+)
 from elanus.index.vectors import Vectors, as_float32, normalize
 from elanus.model.types import Metric
 from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, reference_best, reference_scores
@@ -161,6 +174,39 @@ def test_narrow_types_match_their_float32_copies(
     requested = search_exact(plain, queries, 10, metric, RowMask.of(keep))
     assert (found.rows == requested.rows).all()
     assert (found.scores == requested.scores).all()
+
+
+@pytest.mark.parametrize("kind", ["float16", "bfloat16", "int8"])
+@pytest.mark.parametrize("metric", [Metric.L2, Metric.IP, Metric.COSINE])
+def test_the_kernel_scans_narrow_types_with_the_same_bits(
+    kind: str, metric: Metric, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pytest.importorskip("numba", reason="numba is not installed: narrow vectors are always widened")
+    assert KERNEL.wait()
+    counted = Mock(side_effect=KERNEL.entries["scan_narrow"])
+    monkeypatch.setattr(KERNEL, "entries", {"scan_narrow": counted})
+    random = np.random.default_rng(7)
+    row_count, dimension = 2 * KERNEL_ROWS_MIN, 32 + 8 + 3  # Each of the kernel's loops runs.
+    values = random.normal(size=(row_count, dimension))
+    values[::4] = random.permuted(np.tile(values[0], (row_count // 4, 1)), axis=1)
+    values[1::50], values[2] = values[1], 0
+    stored = narrowed(values, kind)
+    wide = Vectors(as_float32(stored))
+    # The permuted rows tie for a constant query, except for rounding that depends on the order of the sum.
+    queries = np.vstack([np.full(dimension, 0.1), wide.values[1], random.normal(size=(4, dimension))], dtype=np.float32)
+    is_permuted = np.arange(row_count) % 4 == 0
+    for keep in (np.ones(row_count, np.bool_), random.random(row_count) < 0.7, is_permuted):
+        rows = np.flatnonzero(keep)
+        for batch in (queries[:FEW_QUERIES], queries):
+            counted.reset_mock()
+            search = partial(search_exact, Vectors(stored), batch, 7, metric, RowMask.of(keep))
+            results = [search()]
+            assert counted.call_count == (len(batch) if len(batch) <= FEW_QUERIES else 0)
+            results.append(merge_best_rows([search(RowPart(number, 2)) for number in range(2)], metric))
+            expected = [best_of(score_all(wide, query, metric, rows), rows, 7, metric) for query in batch]
+            for found in results:
+                assert found.rows.tobytes() == b"".join(one.rows.tobytes() for one in expected)
+                assert found.scores.tobytes() == b"".join(one.scores.tobytes() for one in expected)
 
 
 @settings(max_examples=40, deadline=None)

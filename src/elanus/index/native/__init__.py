@@ -1,7 +1,7 @@
 """The graph kernel: a native program (`base.native`) that builds, walks and scans HNSW graphs.
 
-`structs` describes a graph's memory to the kernel. `distance`, `two_bits`, `walk`, `search` and `build` are the
-kernel's source, and `entries` lists what Python may call. `primitives` declares the SIMD operations, and `simd`
+`structs` describes a graph's memory to the kernel. `distance`, `two_bits`, `walk`, `search`, `narrow` and `build` are
+the kernel's source, and `entries` lists what Python may call. `primitives` declares the SIMD operations, and `simd`
 generates them for each instruction set. `graph` and `builder` are the Python side.
 
 The kernel works in faiss's own arrays, so there is one file format, and faiss stands in until the kernel is compiled.

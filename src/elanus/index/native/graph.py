@@ -17,12 +17,11 @@ from elanus.base.errors import InvariantError, check
 from elanus.base.limits import MIB
 from elanus.base.native.language import address_of
 from elanus.base.native.program import Program
-from elanus.index.contract import BestRows, RowMask, SearchParams
+from elanus.index.contract import BestRows, Floats, RowMask, Rows, SearchParams
 from elanus.index.native import structs
 from elanus.index.native.structs import BFLOAT16, BYTES, FLOAT16, FLOAT32, INT8, TWO_BITS, Graph, Request, Walk
-from elanus.index.scan.brute_force import SPARSE_SHARE
 from elanus.index.scan.faiss_kernels import FaissGraph, library
-from elanus.index.vectors import Vectors
+from elanus.index.vectors import SPARSE_SHARE, Vectors
 from elanus.model.types import Metric
 
 KERNEL: Final = Program("graph", "elanus.index.native.entries", "elanus.index.native.simd")
@@ -371,6 +370,28 @@ class KernelSearchable:
         `rank` is None, `params` decide.
         """
         return Slack()
+
+
+def can_scan_narrow(vectors: Vectors) -> bool:
+    """Return whether `scan_narrow` can read a column now, which saves widening it. Request the kernel if it could."""
+    if not vectors.widening_ns or len(vectors) < KERNEL_ROWS_MIN or not vectors.is_verified:
+        return False
+    return bool(KERNEL.entries) or KERNEL.request()
+
+
+def scan_narrow(query: Floats, vectors: Vectors, rows: Rows, squared_distance: bool) -> Floats:
+    """Return the inner products or squared distances (m,) of one query (dim,) with a column's `rows` (m,).
+
+    Requires `can_scan_narrow`. The values may differ from faiss's in the last bits.
+    """
+    values = vectors.values
+    query = np.ascontiguousarray(query, np.float32)
+    rows = np.ascontiguousarray(rows, np.int64)
+    check(query.shape == (vectors.dimension,), "the query and the vectors differ in dimension")
+    scores = np.empty(len(rows), np.float32)
+    column = values, _ENCODINGS[values.dtype.type], vectors.dimension * values.itemsize
+    KERNEL.entries["scan_narrow"](*column, rows, len(rows), query, len(query), squared_distance, scores)
+    return scores
 
 
 def link_fields(index: FaissGraph, metric: Metric) -> dict[str, float]:

@@ -16,7 +16,8 @@ partition.
 The tolerance is the textbook error bound of an inner product of dimension d, d·u·|q|·|x|, for each side of the
 comparison (Higham, Accuracy and Stability of Numerical Algorithms, section 3.1).
 
-A float32 column is read in place; narrower types are converted block by block.
+A float32 column is read in place. So is a narrower one by a few queries, through the graph kernel, once it is verified.
+Otherwise it is converted block by block.
 """
 
 from __future__ import annotations
@@ -31,8 +32,10 @@ import numpy as np
 from elanus.base.errors import InvariantError, check
 from elanus.base.runtime.cancellation import check_cancelled, until_cancelled
 from elanus.index.contract import BestRows, Bools, Floats, RowMask, Rows
+from elanus.index.native.graph import can_scan_narrow, scan_narrow
 from elanus.index.scan.faiss_kernels import scan, scan_rows, score_pairs
-from elanus.index.vectors import BLOCK_FLOATS, Vectors, prepare
+from elanus.index.scan.ordering import order_hits, order_rows
+from elanus.index.vectors import BLOCK_FLOATS, SPARSE_SHARE, Vectors, prepare
 from elanus.model.types import Metric
 
 
@@ -48,18 +51,6 @@ class RowPart(NamedTuple):
 
 WHOLE: Final = RowPart(0, 1)
 """The part that covers all rows of a scan."""
-
-
-def scan_column(query: Floats, vectors: Vectors, squared_distance: bool, part: RowPart) -> Floats:
-    """Return the inner products or squared distances (n,) of one query (dim,) with the rows in `part` of a column.
-
-    The values may differ from the reported scores in the last bits, so they serve only to select candidates.
-    """
-    span = part.slice_of(len(vectors))
-    parts = [scan(query, block, squared_distance) for block in vectors.blocks(span.start, span.stop)]
-    if len(parts) == 1:
-        return parts[0]
-    return np.concatenate([np.empty(0, np.float32), *parts])
 
 
 def scan_column_rows(query: Floats, vectors: Vectors, rows: Rows, squared_distance: bool) -> Floats:
@@ -93,8 +84,6 @@ def _spans(count: int, dimension: int) -> list[tuple[int, int]]:
 
 FEW_QUERIES: Final = 5
 """The most queries for which one scan per query beats a matrix product (measured on 60k x 384; equal at 6)."""
-SPARSE_SHARE: Final = 0.5
-"""The share of passing rows below which a scan reads only the passing rows."""
 MANY_SHARE: Final = 1 / 32
 """The ratio of k to the row count above which a scan computes every row's exact score at once.
 
@@ -117,8 +106,6 @@ GROUP_ROWS_MAX: Final = 64
 
 The k-th best of the groups' best scores is such a bound.
 """
-PACKED_ROWS_MIN: Final = 256
-"""The fewest rows for which sorting packs each score and row number into one integer, instead of using `lexsort`."""
 
 # The cost model, measured on 60k x 384 on one core, beyond its caches.
 CALL_US: Final = 15.0
@@ -269,26 +256,12 @@ def best_of(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
 def _sort_scored(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
     """Return the best k of one query's `rows` by their `scores`, sorted, with shape (1, k). `rows` may be int32."""
     scores = scores.astype(np.float32, copy=False)
-    order = _order(-scores if metric.larger_is_better else scores, rows)[:k]
+    order = order_rows(-scores if metric.larger_is_better else scores, rows)[:k]
     if len(order) == k:
         return BestRows(scores[order][None], rows[order][None].astype(np.int64, copy=False))
     result = empty_best_rows(1, k, metric)
     result.scores[0, : len(order)], result.rows[0, : len(order)] = scores[order], rows[order]
     return result
-
-
-def _order(badness: Floats, rows: Rows) -> Rows:
-    """Return the indices that sort distinct `rows` by `badness` (float32, NaN last), and ties by row number.
-
-    Large inputs are sorted by one integer that packs both values, which is several times as fast.
-    """
-    if len(rows) < PACKED_ROWS_MIN:
-        return np.lexsort((rows, badness))
-    bits = (badness + np.float32(0)).view(np.int32)  # turns -0.0 into 0.0
-    # The bits of negative floats ascend with their magnitude.
-    ranks = np.where(bits < 0, bits ^ np.int32(0x7FFFFFFF), bits).astype(np.int64)
-    ranks[np.isnan(badness)] = 0x7FFFFFFF  # regardless of sign
-    return np.argsort(ranks << 32 | rows)
 
 
 def rows_near(vectors: Vectors, query: Floats, k: int, metric: Metric) -> Rows:
@@ -399,9 +372,10 @@ def _search_one(task: _Task, position: int) -> BestRows:
     query = task.queries[position]
     vectors = task.vectors
     rows = task.rows
-    if rows is None and task.keep is None and vectors.is_wide and task.k > MANY_SHARE * len(vectors):
+    has_many_hits = task.k > MANY_SHARE * task.row_count
+    if rows is None and task.keep is None and vectors.is_wide and has_many_hits:
         rows = np.arange(len(vectors))[task.part.slice_of(len(vectors))]
-    if rows is not None:
+    if rows is not None and (has_many_hits or not can_scan_narrow(vectors)):
         scores = scan_column_rows(query, vectors, rows, task.is_distance)
         return best_of(_without_nan(_to_scores(scores, vectors, rows, task.metric), task), rows, task.k, task.metric)
     rows = _rows_near(task, position)
@@ -414,19 +388,39 @@ def _rows_near(task: _Task, position: int) -> Rows:
     """Return every row that may be in the exact top k of the query at `position`; usually only a few more than k."""
     query = task.queries[position]
     vectors = task.vectors
-    keys = scan_column(query, vectors, task.is_distance, task.part)
-    span = task.part.slice_of(len(vectors))
+    span = task.part.slice_of(task.row_count)
+    keys = _scan(task, query, span)
     if task.is_distance:
         np.negative(keys, out=keys)
     elif task.metric is Metric.COSINE:
-        keys *= vectors.inverse_norms[span]
+        keys *= vectors.inverse_norms[span] if task.rows is None else vectors.inverse_norms_of(task.rows)
     if task.keep is not None:
         keys[~task.keep[span]] = WORST
     bound = float(_bound(keys[:, None], task.k)[0])
     tolerance = 2 * (vectors.dimension + 4) * UNIT_ROUNDOFF * _scale(task, query, bound)
     rows = np.flatnonzero(keys >= np.float32(bound - tolerance)) if isfinite(tolerance) else np.arange(len(keys))
+    if task.rows is not None:
+        return task.rows[rows]
     rows += span.start
     return rows if task.keep is None else rows[task.keep[rows]]
+
+
+def _scan(task: _Task, query: Floats, span: slice) -> Floats:
+    """Return the inner products or squared distances of one query (dim,) with the listed rows, or else those in `span`.
+
+    Only the kernel scans listed rows. The values may differ from the reported scores in the last bits, so they serve
+    only to select candidates.
+    """
+    vectors = task.vectors
+    if task.rows is not None:
+        vectors.require(task.rows)
+        return scan_narrow(query, vectors, task.rows, task.is_distance)
+    if can_scan_narrow(vectors):
+        return scan_narrow(query, vectors, np.arange(span.start, span.stop), task.is_distance)
+    parts = [scan(query, block, task.is_distance) for block in vectors.blocks(span.start, span.stop)]
+    if len(parts) == 1:
+        return parts[0]
+    return np.concatenate([np.empty(0, np.float32), *parts])
 
 
 def _scale(task: _Task, query: Floats, bound: float) -> float:
@@ -438,7 +432,7 @@ def _scale(task: _Task, query: Floats, bound: float) -> float:
         return 1.0
     if task.metric is Metric.L2:
         return abs(bound)
-    return float(np.sqrt(float(np.dot(query, query)) * task.vectors.largest_square))
+    return float(np.sqrt(float(np.dot(query, query)) * task.largest_square))
 
 
 # --- many queries ---------------------------------------------------------------------------------------------------
@@ -459,7 +453,7 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
     block are then scored exactly.
     """
     queries = task.queries[start:stop]
-    transposed = np.ascontiguousarray(queries.T)
+    transposed = queries.T
     largest_square = task.largest_square
     tolerance = _tolerance(task, queries, largest_square)
     best: Floats | None = None
@@ -540,15 +534,11 @@ def _tolerance(task: _Task, queries: Floats, largest_square: float) -> Floats:
 
     It applies to the scores that `_key_blocks` computes by a matrix product. It is inf if no bound is known.
     """
-    lengths = np.sqrt(np.einsum("ij,ij->i", queries, queries, dtype=np.float64))
-    largest = np.sqrt(largest_square)
-    match task.metric:
-        case Metric.COSINE:
-            scale = np.ones(len(queries))
-        case Metric.L2:
-            scale = 2 * lengths * largest + largest**2 + lengths**2
-        case _:
-            scale = lengths * largest
+    scale = np.ones(len(queries))
+    if task.metric is not Metric.COSINE:
+        lengths = np.sqrt(np.einsum("ij,ij->i", queries, queries, dtype=np.float64))
+        largest = np.sqrt(largest_square)
+        scale = 2 * lengths * largest + largest**2 + lengths**2 if task.is_distance else lengths * largest
     return np.asarray(2 * (task.vectors.dimension + 4) * UNIT_ROUNDOFF * scale, np.float32)
 
 
@@ -618,8 +608,7 @@ def _pack(positions: Rows, rows: Rows, scores: Floats, shape: tuple[int, int], m
     Entry i says that query `positions[i]` has the score `scores[i]` with row `rows[i]`.
     """
     query_count, k = shape
-    badness = -scores if metric.larger_is_better else scores
-    order = np.lexsort((rows, badness, positions))
+    order = order_hits(positions, -scores if metric.larger_is_better else scores, rows)
     counts = np.bincount(positions, minlength=query_count)
     slots = (np.cumsum(counts) - counts)[:, None] + np.arange(k)
     present = np.arange(k) < counts[:, None]

@@ -23,6 +23,7 @@ import msgspec
 import numpy as np
 
 from elanus.index.contract import Bools, Floats
+from elanus.index.scan.ordering import order_hits
 from elanus.model.columns import Column, Rows, concatenate
 from elanus.model.reads import Grouping
 from elanus.search.candidates import Source
@@ -175,7 +176,7 @@ class Round:
         if not is_sorted:
             ranks = hit_ranks(entries.locations if entries.keys is None else rank_keys(entries.keys), entries.elements)
             costs = -entries.scores if search.larger_is_better else entries.scores
-            self._order = np.lexsort((ranks, costs, entries.queries))
+            self._order = order_hits(entries.queries, costs, ranks)
             self._places = np.empty_like(self._order)
             self._places[self._order] = distinct
             distinct = drop_repeated_keys(self._order, entries.queries, ranks)

@@ -16,11 +16,14 @@ import numpy.typing as npt
 import pyarrow.compute as pc
 
 from elanus.base.runtime.offload import BYTE_US, HIT_US
+from elanus.index.scan.ordering import order_hits
 from elanus.model.columns import Column, FewStrings, Rows, Values, concatenate
 from elanus.model.reads import Hits, QueryResult
 
 SMALL_HIT_COUNT: Final = 200
 """The largest number of keys for which a Python set finds duplicates faster than NumPy."""
+_QUERY_HASH_FACTOR: Final = np.int64(0x61C8864680B583EB)
+"""The factor of Fibonacci hashing, whose small multiples lie far apart modulo 2**64."""
 _READ_TIMESTAMP: Final = attrgetter("read_timestamp")
 _READ_POSITION: Final = attrgetter("read_position")
 _SEARCHED_ROW_COUNT: Final = attrgetter("searched_row_count")
@@ -132,7 +135,7 @@ def best_rows(queries: Rows, costs: npt.NDArray[np.floating[Any]], ranks: Rows, 
 
     The three arrays have a value for each hit. `ranks` are integers that sort like the keys.
     """
-    order = drop_repeated_keys(np.lexsort((ranks, costs, queries)), queries, ranks)
+    order = drop_repeated_keys(order_hits(queries, costs, ranks), queries, ranks)
     if len(order) <= limit:
         return order
     queries = queries[order]
@@ -145,9 +148,8 @@ def drop_repeated_keys(order: Rows, queries: Rows, ranks: Rows) -> Rows:
 
     `queries` and `ranks` have a value for each hit. `ranks` are integers that stand for the primary keys.
     """
-    if len(order) < 2:
-        return order
-    if len(ranks) <= SMALL_HIT_COUNT and len(set(zip(queries.tolist(), ranks.tolist(), strict=True))) == len(ranks):
+    hashes = np.sort(ranks + queries * _QUERY_HASH_FACTOR)  # Equal pairs have equal hashes, also after an overflow.
+    if not np.count_nonzero(hashes[1:] == hashes[:-1]):
         return order
     queries = queries[order]
     ranks = ranks[order]

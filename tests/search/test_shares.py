@@ -1,4 +1,4 @@
-"""Each graph is searched for its share of k, and again only for the queries of which it may hold more."""
+"""Each segment is searched for its share of k, and again only for the queries of which it may hold more."""
 
 import random
 from collections.abc import Sequence
@@ -15,6 +15,7 @@ from elanus.index import registry
 from elanus.index.contract import ResolvedIndex
 from elanus.index.native.graph import KERNEL
 from elanus.index.planner import Scorer
+from elanus.index.scan.brute_force import score_all
 from elanus.index.segment_build import build_for_segment
 from elanus.index.vectors import Residency, Vectors
 from elanus.model.columns import Batch, Column
@@ -56,17 +57,16 @@ def build_file(number: int) -> bytes:
 
 
 def open_segments(
-    numbers: Sequence[int] = range(SEGMENTS), residency: Residency = Residency.MEMORY
+    numbers: Sequence[int] = range(SEGMENTS), residency: Residency = Residency.MEMORY, *, is_indexed: bool = True
 ) -> list[SealedSegment]:
     segments = []
     for segment_id, number in enumerate(numbers, 1):
         keys = np.arange(number * ROWS, (number + 1) * ROWS)
         batch = Batch(ROWS, {KEY: Column(keys), VECTOR: Column(POINTS[keys])})
         segment = sealed_of(SegmentData(batch, np.ones(ROWS, np.uint64), None), SCHEMA, segment_id, 1)
-        segment.indexes, segment.residency = (
-            {VECTOR: ResidentFile(registry.load(memoryview(build_file(number))))},
-            residency,
-        )
+        segment.residency = residency
+        if is_indexed:
+            segment.indexes = {VECTOR: ResidentFile(registry.load(memoryview(build_file(number))))}
         segments.append(segment)
     return segments
 
@@ -120,6 +120,22 @@ def test_recall_holds_wherever_the_hits_lie(numbers: Sequence[int], residency: R
 def test_only_the_queries_of_a_topic_search_its_segment_again(searches: list[tuple[int, int]]) -> None:
     search(open_segments())
     assert searches == [(30, len(QUERIES))] * SEGMENTS + [(K, 2)]
+
+
+@pytest.mark.parametrize("numbers", [range(SEGMENTS), [0, 1, 1, 1, 2, 0]], ids=["distinct keys", "repeated keys"])
+@pytest.mark.parametrize("step", [1e-6, 8], ids=["distinct scores", "tied scores"])
+def test_a_batch_scans_for_shares_and_stays_exact(
+    numbers: Sequence[int], step: float, searches: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    points = np.where(np.arange(DIMENSION) < 3, np.rint(POINTS / step) * step, 0).astype(np.float32)
+    monkeypatch.setitem(globals(), "POINTS", points)
+    segments = open_segments(numbers, is_indexed=False)
+    all_keys = np.unique([np.arange(number * ROWS, (number + 1) * ROWS) for number in numbers])
+    for text, keys in (("", all_keys), ("id % 3 == 0", all_keys[all_keys % 3 == 0])):
+        searches.clear()
+        distances = [score_all(Vectors(points), query, Metric.L2, keys) for query in QUERIES]
+        assert search(segments, text) == [keys[line.argsort(kind="stable")[:K]].tolist() for line in distances]
+        assert searches[:SEGMENTS] == [(30, len(QUERIES))] * SEGMENTS
 
 
 def test_shares_count_the_rows_that_pass(searches: list[tuple[int, int]]) -> None:

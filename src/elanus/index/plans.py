@@ -28,7 +28,7 @@ from elanus.index.scan.brute_force import (
     cost_us,
     pairs_cost_us,
     scan_short,
-    search_exact,
+    search_prepared,
 )
 from elanus.index.vectors import Vectors, prepare
 from elanus.model.types import Metric
@@ -88,6 +88,16 @@ class VectorSearch:
         if queries is self.queries:
             search.__dict__["rotated_queries"] = self.rotated_queries
         return search
+
+    def split_queries(self, count: int) -> list[VectorSearch]:
+        """Return `count` searches of consecutive queries. Segments share them, and so their `prepared_queries`."""
+        if count not in self._splits:
+            self._splits[count] = [self.for_queries(block, self.k) for block in np.array_split(self.queries, count)]
+        return self._splits[count]
+
+    @cached_property
+    def _splits(self) -> dict[int, list[VectorSearch]]:
+        return {}
 
     def with_params(self, params: SearchParams) -> VectorSearch:
         """Return a copy of the search that uses exactly `params`, without a factor (`effort`) that scales them."""
@@ -257,7 +267,7 @@ class IndexPlanner:
         vectors = self.vectors
         note_scan(SCAN, len(request.queries), vectors, mask)
         if isinstance(vectors, Vectors):
-            return search_exact(vectors, request.queries, request.k, request.metric, mask)
+            return search_prepared(vectors, request.prepared_queries, request.k, request.metric, mask)
         return search_scored(vectors, request.queries, request.k, request.metric, mask, {})
 
     def scan_into(self, result: BestRows, positions: Rows, request: VectorSearch, mask: RowMask | None) -> None:
@@ -339,7 +349,7 @@ def _search_index(index: VectorIndex, mask: RowMask | None, request: VectorSearc
 def _scan_part(vectors: Vectors, mask: RowMask | None, request: VectorSearch, part: RowPart) -> BestRows:
     if part.number == 0:
         note_scan(SCAN, len(request.queries), vectors, mask)
-    return search_exact(vectors, request.queries, request.k, request.metric, mask, part)
+    return search_prepared(vectors, request.prepared_queries, request.k, request.metric, mask, part)
 
 
 def _scan_short(vectors: Vectors, mask: RowMask | None, request: VectorSearch) -> BestRows:

@@ -12,6 +12,8 @@ from typing import Final
 import numpy as np
 
 from elanus.index.planner import VectorSearch
+from elanus.index.scan.brute_force import FEW_QUERIES
+from elanus.index.vectors import Vectors
 from elanus.search.candidates import Source
 
 DEVIATIONS: Final = 3.5
@@ -25,6 +27,11 @@ A larger number saves too little to risk having to search the segment again.
 """
 SHARED_K_MIN: Final = math.ceil(DEPTH_MIN / DEPTH_SHARE_MAX)
 """The least k at which a segment can be searched for fewer than k rows."""
+SCANNED_ROWS_PER_HIT_MAX: Final = 64
+"""A batch scans a segment for its share only if the segment has at most this many passing rows for each of the k hits.
+
+A hit costs as much as 20 rows of a matrix product. So the saving then pays for repeating a quarter of the queries.
+"""
 SHARED_CANDIDATES_FACTOR: Final = 4
 """A limit on the candidates that a search holds in memory, as a multiple of `Thresholds.candidates_max`.
 
@@ -53,8 +60,9 @@ def may_share(request: VectorSearch) -> bool:
 class Shares:
     """Decides how many rows a search first fetches from each segment. Add all segments before calling `find_depth`."""
 
-    def __init__(self, request: VectorSearch, candidates_max: int) -> None:
+    def __init__(self, request: VectorSearch, candidates_max: int, *, is_grouped: bool) -> None:
         self._k = request.k
+        self._includes_scans = len(request.queries) > FEW_QUERIES and not is_grouped
         self._depth_sum_max = SHARED_CANDIDATES_FACTOR * candidates_max / max(1, len(request.queries))
         self._sources: dict[int, Source] = {}
         self._depths: dict[int, int] | None = None
@@ -86,6 +94,13 @@ class Shares:
         passing = sum(source.passing for source in self._sources.values())
         depths = dict.fromkeys(self._sources, self._k)
         for position, source in self._sources.items():
-            if source.scorer.planner.index_planner.is_cheaper_for_fewer:
+            if self._is_cheaper_for_fewer(source):
                 depths[position] = choose_depth(self._k, source.passing / passing)
         return depths if sum(depths.values()) <= self._depth_sum_max else {}
+
+    def _is_cheaper_for_fewer(self, source: Source) -> bool:
+        scorer = source.scorer.planner
+        if scorer.index is not None or not isinstance(scorer.vectors, Vectors):
+            return scorer.index_planner.is_cheaper_for_fewer
+        has_many_hits = source.passing <= SCANNED_ROWS_PER_HIT_MAX * self._k
+        return self._includes_scans and has_many_hits and scorer.vectors.is_at_hand

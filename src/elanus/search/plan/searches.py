@@ -102,7 +102,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             if not vector.is_merged:  # Hardly a segment is too far from all of several callers' queries.
                 self._cutoffs = Cutoffs(vector.k, request.metric.larger_is_better)
             if may_share(request):
-                self._shares = Shares(request, self.masking.thresholds.candidates_max)
+                count_max = self.masking.thresholds.candidates_max
+                self._shares = Shares(request, count_max, is_grouped=vector.grouping is not None)
 
     def _use_vector(self, vector: VectorQuery) -> VectorSearch:
         """Make `vector` the query that the plan searches for, and return it as the request that indexes take."""

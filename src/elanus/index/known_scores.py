@@ -14,8 +14,9 @@ import numpy as np
 
 from elanus.base.cache_miss import CacheMissError, map_gathering_misses
 from elanus.index.contract import Bools, Floats, Rows
+from elanus.index.graphs.checked_rows import take_together
 from elanus.index.scan.brute_force import score_all
-from elanus.index.vectors import BLOCK_FLOATS, Vectors
+from elanus.index.vectors import BLOCK_FLOATS, Vectors, squared_norms
 from elanus.model.types import Metric
 
 _NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.float32))
@@ -79,7 +80,8 @@ class KnownScores:
 def score_rows(columns: Sequence[Vectors], owners: Rows, rows: Rows, query: Floats, metric: Metric) -> Floats:
     """Return the exact score of each row `rows[i]` of `columns[owners[i]]`. `owners` must be ascending.
 
-    The rows are prefetched together, so that their reads run concurrently. Raises one CacheMissError for all.
+    The rows are prefetched together, so that their reads run concurrently, and then verified and scored together.
+    Raises one CacheMissError for all.
     """
     step = max(1, 4 * BLOCK_FLOATS // len(query))
 
@@ -88,12 +90,12 @@ def score_rows(columns: Sequence[Vectors], owners: Rows, rows: Rows, query: Floa
         spans = zip(columns, _split_by_owner(owners[first : first + step], len(columns)), strict=True)
         reads = [(column, part[span]) for column, span in spans if span.start < span.stop]
         map_gathering_misses(lambda read: read[0].prefetch(read[1]), reads)
-        vectors = Vectors(np.concatenate([column.take(column_rows) for column, column_rows in reads]))
-        return score_all(vectors, query, metric, np.arange(len(vectors)))
+        vectors = take_together(reads)
+        return score_all(Vectors(vectors, squared_norms(vectors)), query, metric, np.arange(len(vectors)))
 
     scores = np.concatenate(map_gathering_misses(score_part, range(0, len(rows), step)))
-    worst = -np.inf if metric.larger_is_better else np.inf
-    return np.asarray(np.nan_to_num(scores, nan=worst, posinf=np.inf, neginf=-np.inf))
+    scores[np.isnan(scores)] = -np.inf if metric.larger_is_better else np.inf
+    return scores
 
 
 def _split_by_owner(owners: Rows, count: int) -> list[slice]:

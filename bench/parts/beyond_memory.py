@@ -47,10 +47,15 @@ MEDIAN_MS_MAX: Final = 35.0
 
 
 class Blends:
-    """Generates the same unit vectors whenever the arguments are the same."""
+    """Generates the same unit vectors whenever the arguments are the same.
 
-    def __init__(self, path: Path, query_count: int = WARM_UP_QUERIES + QUERIES) -> None:
-        data = load(path, None, query_count)
+    The time until the first rows grows with the square of the embeddings that are used: at most `embeddings_max`.
+    """
+
+    def __init__(
+        self, path: Path, query_count: int = WARM_UP_QUERIES + QUERIES, embeddings_max: int | None = None
+    ) -> None:
+        data = load(path, embeddings_max, query_count)
         self._embeddings, self._held_out = data.vectors, data.queries
         self._neighbours: Ints | None = None
 

@@ -1,0 +1,1 @@
+"""The cases, searches and transfers of the part `bulk`."""

@@ -5,7 +5,15 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from elanus.base.chunked_numpy import REPEATED_ENTRIES, REPEATED_VALUES, distinct, repeat_in_chunks
+from elanus.base.chunked_numpy import (
+    COMPARED_BYTES_MIN,
+    COUNTED_CHARACTERS,
+    REPEATED_ENTRIES,
+    REPEATED_VALUES,
+    distinct,
+    repeat_in_chunks,
+    weigh_marks,
+)
 
 
 @pytest.mark.parametrize("count", [0, 1, REPEATED_VALUES, REPEATED_VALUES + 1, 3 * REPEATED_VALUES + 5])
@@ -29,3 +37,11 @@ def test_distinct_returns_sorted_unique_values() -> None:
     for count in (0, 1, 2, 1000):
         values = random.integers(-20, 20, count)
         assert distinct(values).tolist() == sorted(set(values.tolist()))
+
+
+@pytest.mark.parametrize("length", [0, 50, COMPARED_BYTES_MIN, COUNTED_CHARACTERS + 50])
+def test_marks_weigh_the_same_in_bytes_and_text(length: int) -> None:
+    data = np.random.default_rng(length).integers(0, 256, length, np.uint8).tobytes()
+    expected = 3 * data.count(b",") + 7 * data.count(b"\xff")
+    assert weigh_marks(data, {b",": 3, b"\xff": 7}) == expected
+    assert weigh_marks(data.decode("latin-1"), {",": 3, "\xff": 7}) == expected

@@ -18,6 +18,8 @@ REPEATED_VALUES: Final = 1 << 12
 """Input values read per chunk."""
 LISTED_VALUES: Final = 1 << 15
 COUNTED_CHARACTERS: Final = 1 << 19
+COMPARED_BYTES_MIN: Final = 1 << 13
+"""From this length on, NumPy counts a byte faster than `bytes.count`, which compares one at a time."""
 
 
 def repeat_in_chunks(values: npt.NDArray[Any], counts: npt.NDArray[np.integer[Any]]) -> npt.NDArray[Any]:
@@ -78,9 +80,16 @@ def weigh_marks[AnyStr: (bytes, str)](text: AnyStr, weights: Mapping[AnyStr, int
     """Return the total weight of the single characters or bytes in `text` that have one."""
     total = 0
     for start in range(0, len(text), COUNTED_CHARACTERS):
+        chunk = text[start : start + COUNTED_CHARACTERS]
         for mark, weight in weights.items():
-            total += weight * text.count(mark, start, start + COUNTED_CHARACTERS)
+            total += weight * _count_mark(chunk, mark)
     return total
+
+
+def _count_mark[AnyStr: (bytes, str)](text: AnyStr, mark: AnyStr) -> int:
+    if isinstance(text, str) or len(text) < COMPARED_BYTES_MIN:
+        return text.count(mark)
+    return int(np.count_nonzero(np.frombuffer(text, np.uint8) == ord(mark)))
 
 
 def split_list[T](values: Sequence[T]) -> Iterator[Sequence[T]]:

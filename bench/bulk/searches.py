@@ -8,9 +8,10 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 import faiss
+import msgspec
 import numpy as np
 
-from bench.bulk.cases import BUCKETS, REST, Call, Case, Costs, Fixtures, encode_json
+from bench.bulk.cases import BUCKETS, CONNECT, REST, Call, Case, Costs, Fixtures, encode_json
 from bench.support.workload import TIE_EPSILON, Floats, Ints
 
 NUMPY, FAISS = "NumPy", "faiss"
@@ -46,7 +47,7 @@ def measure_search(fixtures: Fixtures, search: Search, case: Case) -> Costs:
     queries = fixtures.make_queries(case)[: search.query_count]
     call = prepare_call(fixtures, search, case, queries)
     units, unit_queries = _normalize(fixtures.make_vectors(case)), _normalize(queries)
-    hits: Any = prepare_call(fixtures, search, replace(case, client="pymilvus"), queries[:CHECKED_QUERIES])()
+    hits: Any = prepare_call(fixtures, search, replace(case, client=CONNECT), queries[:CHECKED_QUERIES])()
     recall = Recall(units, unit_queries, search)
     reached = recall.measure(np.array([one.ids for one in hits]))
     if search.index_type != "FLAT":
@@ -55,8 +56,16 @@ def measure_search(fixtures: Fixtures, search: Search, case: Case) -> Costs:
         peers = _prepare_scans(units, unit_queries, search, case)
     else:
         raise RuntimeError(f"{search.label}, {case.label}: the recall is {reached}")
+    if case.client == REST:  # The peers get their queries as JSON too.
+        decode = partial(msgspec.json.decode, encode_json(queries), type=list[list[float]])
+        peers = {f"msgspec, {name}": partial(_call_both, decode, peer) for name, peer in peers.items()}
     call()
     return fixtures.compare(call, peers)
+
+
+def _call_both(first: Call, second: Call) -> None:
+    first()
+    second()
 
 
 def prepare_call(fixtures: Fixtures, search: Search, case: Case, queries: np.ndarray) -> Call:

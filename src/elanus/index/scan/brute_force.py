@@ -72,8 +72,10 @@ def score_column_pairs(
         return score_pairs(queries, positions, values, rows, squared_distance)
     out = np.empty(len(rows), np.float32)
     for start, stop in _spans(len(rows), vectors.dimension):
-        block = vectors.take(rows[start:stop])
-        out[start:stop] = score_pairs(queries, positions[start:stop], block, np.arange(stop - start), squared_distance)
+        taken, places = rows[start:stop], np.arange(stop - start)
+        if len(queries) > FEW_QUERIES:  # Many of them may have the same row, which is then converted once.
+            taken, places = np.unique(taken, return_inverse=True)
+        out[start:stop] = score_pairs(queries, positions[start:stop], vectors.take(taken), places, squared_distance)
     return out
 
 

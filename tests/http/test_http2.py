@@ -168,6 +168,21 @@ def test_connection_with_a_backlog_gets_no_window_but_its_pings_are_answered(ser
         assert int.from_bytes(client.until(frames.WINDOW, 0)[3], "big") == 16 << 20
 
 
+def test_a_ping_behind_a_large_response_is_answered() -> None:
+    """gRPC's clients allow frames of megabytes, and ping while they receive them, to measure the bandwidth."""
+    body, room = packed(bytes(12 << 20)), 15 << 20
+    with (
+        sites.serving() as served,
+        RawClient(served.port, (frames.WINDOW_SIZE, room), (frames.FRAME_SIZE, room)) as client,
+    ):
+        parts = [frame(frames.DATA, 0, 1, body[start : start + (1 << 20)]) for start in range(0, len(body), 1 << 20)]
+        client.send(frames.window(0, room), client.request(1), *parts, frame(frames.DATA, frames.END_STREAM, 1))
+        client.until(frames.HEADERS, 1)
+        client.send(frame(frames.PING, 0, 0, bytes(8)), client.call(3, b"next", HOLD))
+        served.until(lambda: served.begun == 1)
+        assert client.until(frames.PING)[1] == frames.ACKNOWLEDGED
+
+
 def test_plain_requests_and_padding(serving: Serving) -> None:
     with serving() as served, RawClient(served.port) as client:
         headers = [(":method", "PUT"), (":scheme", "http"), (":path", "/a?b=c"), (":authority", "there")]

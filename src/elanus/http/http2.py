@@ -75,6 +75,7 @@ class Http2Connection(asyncio.Protocol):
         self._window_timer: asyncio.TimerHandle | None = None
         """Set while the server withholds those bytes."""
         self._idle_frames = 0
+        self._control_backlog_bytes = 0
         self._idle_since = (host.loop.time(), 0, 0.0)
         """The time, response count and sent frame count when idle frames were last credited."""
         self._is_greeted = False
@@ -123,6 +124,7 @@ class Http2Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Resume sending queued responses."""
         self._sender.is_paused = False
+        self._control_backlog_bytes = 0
         self._sender.pump()
         self._close_when_done()
 
@@ -196,7 +198,9 @@ class Http2Connection(asyncio.Protocol):
     def _reply(self, data: bytes) -> None:
         """Acknowledge a ping or settings frame."""
         self._count_idle()
-        if self._sender.is_paused and self._transport.get_write_buffer_size() > _CONTROL_BACKLOG_BYTES_MAX:
+        if self._sender.is_paused:  # The transport's buffer is no measure, since it may hold a large response too.
+            self._control_backlog_bytes += len(data)
+        if self._control_backlog_bytes > _CONTROL_BACKLOG_BYTES_MAX:
             raise ConnectionFault(Code.CALM, "the peer is not reading acknowledgements")
         self._sender.write(data)
 

@@ -59,7 +59,8 @@ def _count_parts(cost_us: float, repeated_us: float) -> int:
 def _split_queries(plan: VectorSearchPlan, request: VectorSearch, count: int) -> SplitSearch | None:
     if count < 2:
         return None
-    return SplitSearch([partial(plan.run, part) for part in request.split_queries(count)], _concatenate)
+    blocks = np.array_split(request.queries, count)
+    return SplitSearch([partial(plan.run, request.for_queries(block, request.k)) for block in blocks], _concatenate)
 
 
 def _concatenate(parts: Sequence[BestRows]) -> BestRows:

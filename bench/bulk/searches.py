@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
@@ -13,6 +14,7 @@ import numpy as np
 
 from bench.bulk.cases import BUCKETS, CONNECT, REST, Call, Case, Costs, Fixtures, encode_json
 from bench.support.workload import TIE_EPSILON, Floats, Ints
+from elanus.nodes.query.index_files import VERIFY_DELAY_S
 
 NUMPY, FAISS = "NumPy", "faiss"
 PRODUCT_FLOATS_MAX: Final = 1 << 25
@@ -46,6 +48,10 @@ def measure_search(fixtures: Fixtures, search: Search, case: Case) -> Costs:
     """Measure a search and its peers. Raises RuntimeError if an exact search misses a row."""
     queries = fixtures.make_queries(case)[: search.query_count]
     call = prepare_call(fixtures, search, case, queries)
+    call()
+    if search.index_type != "FLAT" or case.vector_type == "int8":  # A graph is scanned until its file is verified.
+        time.sleep(VERIFY_DELAY_S)
+        fixtures.server.wait_until_idle()
     units, unit_queries = _normalize(fixtures.make_vectors(case)), _normalize(queries)
     hits: Any = prepare_call(fixtures, search, replace(case, client=CONNECT), queries[:CHECKED_QUERIES])()
     recall = Recall(units, unit_queries, search)
@@ -59,7 +65,6 @@ def measure_search(fixtures: Fixtures, search: Search, case: Case) -> Costs:
     if case.client == REST:  # The peers get their queries as JSON too.
         decode = partial(msgspec.json.decode, encode_json(queries), type=list[list[float]])
         peers = {f"msgspec, {name}": partial(_call_both, decode, peer) for name, peer in peers.items()}
-    call()
     return fixtures.compare(call, peers)
 
 
@@ -109,8 +114,8 @@ def _prepare_graph(fixtures: Fixtures, search: Search, case: Case, recall_min: f
     recall = Recall(vectors, queries, search)
     for graph.hnsw.efSearch in EFS:
         if recall.measure(index.search(queries[:CHECKED_QUERIES], search.k)[1]) >= recall_min:
-            break
-    return partial(index.search, queries, search.k)
+            return partial(index.search, queries, search.k)
+    raise RuntimeError(f"{case.label}: faiss does not reach a recall of {recall_min}")
 
 
 def _prepare_scans(vectors: Floats, queries: Floats, search: Search, case: Case) -> dict[str, Call]:

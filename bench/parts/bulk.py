@@ -20,7 +20,7 @@ from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
 from tests.support.releases import PACKAGE
-from threadpoolctl import threadpool_limits  # type: ignore[import-untyped]
+from threadpoolctl import threadpool_limits
 
 from bench.bulk.beyond_memory import SEGMENTS, measure_beyond_memory
 from bench.bulk.cases import LARGE, QUERIES, SEARCH_CASES, TRANSFER_CASES, Case, Costs, Fixtures

@@ -97,7 +97,7 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         If the segment may repeat primary keys, one more row is returned, to detect a tie.
         """
         may_repeat_keys = self.readers[source.position].may_repeat_keys
-        k = self._count_fetched(source, request.k)
+        k = min(request.k + may_repeat_keys, source.passing)
         floor = self._find_floor() if source.scorer.planner.index_planner.prunes_by_radius else None
         if floor is not None and floor.score > (-np.inf if self.vector.radius is None else self.vector.radius):
             request = replace(request, k=k, params={**request.params, "radius": floor.score})
@@ -109,9 +109,6 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         if self.vector.radius is not None and nearest.rows.size >= TRIMMED_SIZE_MIN:
             return _trim_padding(nearest)
         return nearest
-
-    def _count_fetched(self, source: Source, k: int) -> int:
-        return min(k + self.readers[source.position].may_repeat_keys, source.passing)
 
     def _find_floor(self) -> ScoreFloor | None:
         """Return the minimum score that all segments of a sparse search share: a row must exceed it to be a hit.
@@ -163,11 +160,11 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         """
         scorer = source.scorer
         vectors = scorer.planner.vectors
-        is_top_k = self.vector.radius is None and not self.vector.is_merged and scorer.lists is None
+        is_top_k = "radius" not in request.params and not self.vector.is_merged and scorer.lists is None
         if not (is_top_k and source.passing <= SOURCE_ROWS_MAX and isinstance(vectors, Vectors) and vectors.is_at_hand):
             return False
-        request = request.for_queries(request.queries, self._count_fetched(source, request.k))
-        scan = plan_with_effort(scorer.planner, request, source.mask).run
+        k = min(request.k + self.readers[source.position].may_repeat_keys, source.passing)  # As in `score`.
+        scan = plan_with_effort(scorer.planner, request.for_queries(request.queries, k), source.mask).run
         if not (isinstance(scan, Scan) and scan.is_brute_force):
             return False
         with stage("vector_search", k=request.k) as span:

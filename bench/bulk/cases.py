@@ -175,7 +175,7 @@ class Fixtures:
             raise RuntimeError(f"{name} does not have {case.segment_count} segments")
 
     def find_collection(self, case: Case, index_type: str) -> str:
-        """Return the name of a collection that has the case's rows, and that nobody changes."""
+        """Return the name of a collection that has the case's rows. It must not be changed."""
         name = f"{index_type}_{case.vector_type}_{case.dimension}_{case.row_count}_{case.segment_count}"
         marker = self.directory / f"{name}.filled"
         if not marker.exists():

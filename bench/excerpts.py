@@ -45,7 +45,9 @@ EXCERPTS: Final[dict[str, Sequence[Excerpt]]] = {
         Excerpt("Broken", "streaming|query-unreachable|coordinator-unreachable|proxy", "import.*"),
     ],
     "bench.parts.beyond_memory": [Excerpt(rows="(?!12 |16 |segments)", omitted="Disk reads")],
-    "bench.parts.bulk": [Excerpt("Call", r".*\| (base|200,000 rows, 8 segments|float16, 200,000 rows) \|", "Client")],
+    "bench.parts.bulk": [
+        Excerpt("Call", r".*\| (base|200,000 rows, 8 segments|float16, 200,000 rows) \|", "Client|.*CPU ms")
+    ],
     "bench.parts.cluster_cpu": [Excerpt(rows=_list("search", "strong", "get"), omitted="Callers|Ratio.*")],
     "bench.parts.cold": [Excerpt("IVF_SQ8", "(?!failover|… again)"), Excerpt("Default index")],
     "bench.parts.documents --servers": [

@@ -22,6 +22,8 @@ PRODUCT_FLOATS_MAX: Final = 1 << 25
 CHECKED_QUERIES: Final = 200
 """The number of queries whose hits are compared with the true ones."""
 EFS: Final = (10, 12, 14, 17, 20, 24, 28, 34, 40, 48, 56, 68, 80, 96, 128, 160, 200, 256, 512)
+PLATEAU_MARGIN: Final = 0.005
+"""faiss need not come closer than this to its own best recall. Elanus may have scanned, which no walk matches."""
 RESCORED_FACTOR: Final = 1.5
 """faiss rescores this multiple of k."""
 NARROW_CODES: Final = {"float16": "SQfp16", "bfloat16": "SQbf16", "int8": "SQ8"}
@@ -112,10 +114,14 @@ def _prepare_graph(fixtures: Fixtures, search: Search, case: Case, recall_min: f
     index: Any = faiss.IndexRefineFlat(graph, faiss.swig_ptr(vectors))
     index.k_factor = RESCORED_FACTOR
     recall = Recall(vectors, queries, search)
-    for graph.hnsw.efSearch in EFS:
-        if recall.measure(index.search(queries[:CHECKED_QUERIES], search.k)[1]) >= recall_min:
-            return partial(index.search, queries, search.k)
-    raise RuntimeError(f"{case.label}: faiss does not reach a recall of {recall_min}")
+
+    def reach(ef: int) -> float:
+        graph.hnsw.efSearch = ef
+        return recall.measure(index.search(queries[:CHECKED_QUERIES], search.k)[1])
+
+    recall_min = min(recall_min, reach(EFS[-1]) - PLATEAU_MARGIN)
+    graph.hnsw.efSearch = next(ef for ef in EFS if reach(ef) >= recall_min)
+    return partial(index.search, queries, search.k)
 
 
 def _prepare_scans(vectors: Floats, queries: Floats, search: Search, case: Case) -> dict[str, Call]:

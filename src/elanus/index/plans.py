@@ -119,6 +119,8 @@ class Scan:
     """The microseconds to read the rows once for a whole batch of queries; 0 if each query reads them separately."""
     result_us: float
     """The cost of computing one hit's exact score, in microseconds."""
+    is_brute_force: bool = False
+    """Whether the search compares the column's own dense vectors, so that a copy of them gives the same scores."""
 
     def __call__(self, request: VectorSearch) -> BestRows:
         return self.search(request)
@@ -248,9 +250,8 @@ class IndexPlanner:
         # The cost of absent vectors is a wait, which more threads do not shorten.
         search_part = partial(_scan_part, vectors, mask) if vectors.is_local else None
         pass_us = estimate_scan_us(vectors, passing, 1)
-        return VectorSearchPlan(
-            scan_us, Scan(partial(self.scan, mask), search_part, pass_us, pairs_cost_us(vectors, 1))
-        )
+        scan = Scan(partial(self.scan, mask), search_part, pass_us, pairs_cost_us(vectors, 1), is_brute_force=True)
+        return VectorSearchPlan(scan_us, scan)
 
     def scan(self, mask: RowMask | None, request: VectorSearch) -> BestRows:
         """Return the top k passing rows by brute force."""

@@ -12,6 +12,7 @@ from elanus.base.runtime.thread_pools import thread_lock
 from elanus.index.contract import BestRows, Floats, Rows
 from elanus.index.scan.brute_force import UNIT_ROUNDOFF, empty_best_rows
 from elanus.index.scan.faiss_kernels import score_pairs
+from elanus.index.scan.ordering import order_hits
 from elanus.model.types import Metric
 
 
@@ -79,8 +80,7 @@ class NearestRows:
     def _keep_best(self) -> Rows:
         """Drop all but each query's k best rows, and return their ranks."""
         positions, rows, costs = map(np.concatenate, zip(*self._found, strict=True))
-        bits = (costs + np.float32(0)).view(np.int32).astype(np.int64)
-        order = np.argsort((positions << 32) + np.where(bits < 0, bits ^ 0x7FFFFFFF, bits))  # Faster than `lexsort`.
+        order = order_hits(positions, costs, rows)
         counts = np.bincount(positions, minlength=len(self._queries))
         ranks = np.arange(len(order)) - np.repeat(np.cumsum(counts) - counts, counts)
         order, ranks = order[ranks < self._k], ranks[ranks < self._k]

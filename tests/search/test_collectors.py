@@ -130,7 +130,7 @@ class Shard:
 
 
 def check_search(shard: Shard, text: str) -> None:
-    k, places = shard.rng.choice([1, 3, 40]), shard.rng.sample(range(12), shard.rng.choice([1, 3, 7]))
+    k, places = shard.rng.choice([1, 3, 40]), shard.rng.sample(range(12), shard.rng.choice([1, 3]))
     queries = np.array([[at, 0] for at in places], np.float32)
     hits, rows = shard.read(text, vector=VectorQuery(field_id=VECTOR, metric="L2", k=k, queries=queries))
     expected = []

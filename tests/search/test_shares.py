@@ -4,7 +4,6 @@ import random
 from collections.abc import Sequence
 from functools import cache
 from typing import Any
-from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -24,7 +23,6 @@ from elanus.model.reads import ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType, Metric
 from elanus.search.execute import SegmentExecutor
-from elanus.search.plan import sources
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.reader import Visibility
@@ -74,7 +72,7 @@ def open_segments(
 
 
 def search(
-    segments: Sequence[SealedSegment], text: str = "", inline_us: float = 1e12, *, is_merged: bool = True, **params: Any
+    segments: Sequence[SealedSegment], text: str = "", inline_us: float = 1e12, **params: Any
 ) -> list[list[int]]:
     """Return each query's keys. The event loop runs `inline_us` of the work, and threads the rest."""
     results = []
@@ -82,9 +80,7 @@ def search(
     async def scenario(world: World) -> None:
         executor = SegmentExecutor(world.process.runtime.compute, random.Random(0), 3, memory=NO_BUDGET)
         executor.vectors_exceed_memory = is_on_disk = segments[0].residency is Residency.DISK
-        vector = VectorQuery(
-            field_id=VECTOR, metric=Metric.L2, k=K, queries=QUERIES, params=params, is_merged=is_merged
-        )
+        vector = VectorQuery(field_id=VECTOR, metric=Metric.L2, k=K, queries=QUERIES, params=params, is_merged=True)
         read = ShardRead(vchannel="", level=ConsistencyLevel.STRONG, vector=vector)
         plan = executor.plan(segments, read, SCHEMA, parse_filter(text, SCHEMA), Visibility(9))
         budget = LoopBudget(inline_us)
@@ -138,25 +134,8 @@ def test_a_batch_scans_for_shares_and_stays_exact(
     for text, keys in (("", all_keys), ("id % 3 == 0", all_keys[all_keys % 3 == 0])):
         searches.clear()
         distances = [score_all(Vectors(points), query, Metric.L2, keys) for query in QUERIES]
-        expected = [keys[line.argsort(kind="stable")[:K]].tolist() for line in distances]
-        assert search(segments, text) == expected
+        assert search(segments, text) == [keys[line.argsort(kind="stable")[:K]].tolist() for line in distances]
         assert searches[:SEGMENTS] == [(30, len(QUERIES))] * SEGMENTS
-
-
-@pytest.mark.parametrize("numbers", [range(SEGMENTS), [0, 1, 1, 1, 2, 0]], ids=["distinct keys", "repeated keys"])
-@pytest.mark.parametrize("is_indexed", [False, True])
-def test_gathering_changes_no_hit(numbers: Sequence[int], is_indexed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    segments = open_segments(numbers, is_indexed=is_indexed)
-    monkeypatch.setattr(sources, "gather_rows", gather := Mock(side_effect=sources.gather_rows))
-    for text in ("", "id % 4 == 0", f"id < {ROWS} or id % 50 == 0"):
-        results = []
-        for row_count in (0, 2 * ROWS, SEGMENTS * ROWS):
-            monkeypatch.setattr("elanus.search.plan.searches.GATHERED_FLOATS_MAX", row_count * DIMENSION)
-            gather.reset_mock()
-            results += [search(segments, text, inline_us, is_merged=False) for inline_us in (-1, 1e12)]
-            assert is_indexed or gather.called == bool(row_count)
-        assert all(keys == results[0] for keys in results), text
-    assert gather.called
 
 
 def test_shares_count_the_rows_that_pass(searches: list[tuple[int, int]]) -> None:

@@ -60,10 +60,7 @@ def _documents(schema: CollectionSchema) -> frozenset[str]:
 
 def _parquet(batches: Iterator[pa.RecordBatch], schema: pa.Schema, collection: CollectionSchema, path: str) -> None:
     digests = start_digests(collection, schema.names)
-    # A dictionary of a vector's numbers would double the time, and enlarge the file.
-    names = [field.name for field in schema if not pa.types.is_fixed_size_list(field.type)]
-    repeating = [*names, *(f"{name}.list.element" for name in names)]
-    with pq.ParquetWriter(path, schema, compression="zstd", use_dictionary=repeating) as writer:
+    with pq.ParquetWriter(path, schema, compression="zstd") as writer:
         for batch in batches:
             writer.write_batch(batch)
             for digest in digests.values():

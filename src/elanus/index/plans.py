@@ -28,7 +28,7 @@ from elanus.index.scan.brute_force import (
     cost_us,
     pairs_cost_us,
     scan_short,
-    search_exact,
+    search_prepared,
 )
 from elanus.index.vectors import Vectors, prepare
 from elanus.model.types import Metric
@@ -89,6 +89,16 @@ class VectorSearch:
             search.__dict__["rotated_queries"] = self.rotated_queries
         return search
 
+    def split_queries(self, count: int) -> list[VectorSearch]:
+        """Return `count` searches of consecutive queries. Segments share them, and so their `prepared_queries`."""
+        if count not in self._splits:
+            self._splits[count] = [self.for_queries(block, self.k) for block in np.array_split(self.queries, count)]
+        return self._splits[count]
+
+    @cached_property
+    def _splits(self) -> dict[int, list[VectorSearch]]:
+        return {}
+
     def with_params(self, params: SearchParams) -> VectorSearch:
         """Return a copy of the search that uses exactly `params`, without a factor (`effort`) that scales them."""
         return VectorSearch(self.queries, self.k, self.metric, params, self.is_exact, self.is_measurement)
@@ -119,8 +129,6 @@ class Scan:
     """The microseconds to read the rows once for a whole batch of queries; 0 if each query reads them separately."""
     result_us: float
     """The cost of computing one hit's exact score, in microseconds."""
-    is_brute_force: bool = False
-    """Whether the search compares the column's own dense vectors, so that a copy of them gives the same scores."""
 
     def __call__(self, request: VectorSearch) -> BestRows:
         return self.search(request)
@@ -250,15 +258,16 @@ class IndexPlanner:
         # The cost of absent vectors is a wait, which more threads do not shorten.
         search_part = partial(_scan_part, vectors, mask) if vectors.is_local else None
         pass_us = estimate_scan_us(vectors, passing, 1)
-        scan = Scan(partial(self.scan, mask), search_part, pass_us, pairs_cost_us(vectors, 1), is_brute_force=True)
-        return VectorSearchPlan(scan_us, scan)
+        return VectorSearchPlan(
+            scan_us, Scan(partial(self.scan, mask), search_part, pass_us, pairs_cost_us(vectors, 1))
+        )
 
     def scan(self, mask: RowMask | None, request: VectorSearch) -> BestRows:
         """Return the top k passing rows by brute force."""
         vectors = self.vectors
         note_scan(SCAN, len(request.queries), vectors, mask)
         if isinstance(vectors, Vectors):
-            return search_exact(vectors, request.queries, request.k, request.metric, mask)
+            return search_prepared(vectors, request.prepared_queries, request.k, request.metric, mask)
         return search_scored(vectors, request.queries, request.k, request.metric, mask, {})
 
     def scan_into(self, result: BestRows, positions: Rows, request: VectorSearch, mask: RowMask | None) -> None:
@@ -340,7 +349,7 @@ def _search_index(index: VectorIndex, mask: RowMask | None, request: VectorSearc
 def _scan_part(vectors: Vectors, mask: RowMask | None, request: VectorSearch, part: RowPart) -> BestRows:
     if part.number == 0:
         note_scan(SCAN, len(request.queries), vectors, mask)
-    return search_exact(vectors, request.queries, request.k, request.metric, mask, part)
+    return search_prepared(vectors, request.prepared_queries, request.k, request.metric, mask, part)
 
 
 def _scan_short(vectors: Vectors, mask: RowMask | None, request: VectorSearch) -> BestRows:

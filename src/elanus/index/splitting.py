@@ -59,8 +59,7 @@ def _count_parts(cost_us: float, repeated_us: float) -> int:
 def _split_queries(plan: VectorSearchPlan, request: VectorSearch, count: int) -> SplitSearch | None:
     if count < 2:
         return None
-    blocks = np.array_split(request.queries, count)
-    return SplitSearch([partial(plan.run, request.for_queries(block, request.k)) for block in blocks], _concatenate)
+    return SplitSearch([partial(plan.run, part) for part in request.split_queries(count)], _concatenate)
 
 
 def _concatenate(parts: Sequence[BestRows]) -> BestRows:

@@ -68,8 +68,6 @@ class Candidates(msgspec.Struct, frozen=True):
     sources: Sequence[Source] = ()
     frontier: Floats | None = None
     are_rescored: bool = False
-    are_gathered: bool = False
-    """Whether one scan compared the rows of all `sources` (`gathered_rows`)."""
 
     def of_queries(self, queries: slice) -> Candidates:
         """Return the candidates of some queries."""
@@ -193,7 +191,7 @@ def choose_hits(
     Return the hits, and the indexes into `found` of the searches that may have missed a hit. If there are none, the
     hits are final. They have no field values yet, only the segment and row number of each.
 
-    `found` must be in segment order, with any gathered or rescored candidates last. Runs on any thread.
+    `found` must be in segment order, with any rescored candidates last. Runs on any thread.
     """
     scores = found[0].scores
     locations = found[0].locations
@@ -211,7 +209,7 @@ def choose_hits(
         ordered.partition(k - 1, axis=1)
         is_near = is_row & ~(costs > ordered[:, k - 1 : k])  # Ties stay, since their keys decide.
     key_ids = (readers[0].primary_id,)
-    is_grouped = len(costs) == 1 and not (found[-1].are_rescored or found[-1].are_gathered)
+    is_grouped = len(costs) == 1 and not found[-1].are_rescored
     while True:
         near = locations[is_near]
         (keys,) = LocatedRows(readers, near, is_grouped=is_grouped).take(key_ids).values()

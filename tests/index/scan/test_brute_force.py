@@ -15,6 +15,7 @@ from elanus.index.contract import BestRows, RowMask
 from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN
 from elanus.index.scan.brute_force import (
     FEW_QUERIES,
+    QUERY_BLOCK_MAX,
     RowPart,
     best_of,
     cost_us,
@@ -80,6 +81,17 @@ def test_every_path_gives_the_same_bits(metric: Metric, share: float, k: int, se
     for other in (BestRows(*(np.concatenate(part) for part in zip(*alone, strict=True))), by_rows):
         assert other.rows.tobytes() == combined.rows.tobytes()
         assert other.scores.tobytes() == combined.scores.tobytes()
+
+
+@pytest.mark.parametrize("metric", [Metric.L2, Metric.IP, Metric.COSINE])
+@pytest.mark.parametrize("k", [5, 60])
+def test_several_blocks_of_queries_share_the_gathered_rows(metric: Metric, k: int) -> None:
+    column, queries = Vectors(integers(400, 5, 1).astype(np.float16)), integers(QUERY_BLOCK_MAX + 9, 5, 2)
+    rows = np.arange(3, 400, 8)
+    found = search_rows(column, queries, k, metric, rows)
+    expected = [best_of(score_all(column, query, metric, rows), rows, k, metric) for query in queries]
+    assert found.rows.tobytes() == b"".join(one.rows.tobytes() for one in expected)
+    assert found.scores.tobytes() == b"".join(one.scores.tobytes() for one in expected)
 
 
 @pytest.mark.parametrize("query_count", [1, 50])

@@ -10,7 +10,7 @@ import pytest
 from elanus.index import planner, registry
 from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask
 from elanus.index.native.graph import KERNEL
-from elanus.index.scan.brute_force import search_exact
+from elanus.index.scan.brute_force import search_exact, search_prepared
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
@@ -29,9 +29,9 @@ def test_exact_search_scans_the_codes_of_a_graph(metric: Metric, monkeypatch: py
 
     def record(vectors: Vectors, queries: Floats, *more: Any) -> BestRows:
         scanned.append(len(queries))
-        return search_exact(vectors, queries, *more)
+        return search_prepared(vectors, queries, *more)
 
-    monkeypatch.setattr("elanus.index.plans.search_exact", record)
+    monkeypatch.setattr("elanus.index.plans.search_prepared", record)
     queries = vectors[[5, 100, 7]] + np.float32(0.1)
     for mask in (None, RowMask.of(np.arange(len(vectors)) % 9 > 0)):
         request = planner.VectorSearch(queries, 10, metric, {planner.EXACT: True})

@@ -178,10 +178,17 @@ def search_exact(
     With a `part`, only that part of the rows is searched, and rows that cannot be in the top k of all parts may be
     omitted.
     """
+    return search_prepared(vectors, prepare(queries, metric), k, metric, mask, part)
+
+
+def search_prepared(
+    vectors: Vectors, prepared: Floats, k: int, metric: Metric, mask: RowMask | None, part: RowPart = WHOLE
+) -> BestRows:
+    """Like `search_exact`, for queries that are already normalized for COSINE."""
     if mask is not None and mask.count < SPARSE_SHARE * len(vectors):
-        return search_rows(vectors, queries, k, metric, mask.rows, part)
+        return _search_listed(_task(vectors, prepared, k, metric, rows=mask.rows), part)
     keep = None if mask is None or mask.count == len(vectors) else mask.keep
-    return _search(_task(vectors, queries, k, metric, keep=keep, part=part))
+    return _search(_task(vectors, prepared, k, metric, keep=keep, part=part))
 
 
 def merge_best_rows(parts: Sequence[BestRows], metric: Metric) -> BestRows:
@@ -225,17 +232,9 @@ def scan_short(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows:
     return BestRows(badness[:, :k].copy() if is_distance else -badness[:, :k], best)
 
 
-def search_rows(
-    vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows, part: RowPart = WHOLE
-) -> BestRows:
-    """Return each query's exact top k among `rows`, which must be distinct and ascending, or among a `part` of them."""
-    task = _task(vectors, queries, k, metric, rows=rows)
-    if part != WHOLE:
-        rows = rows[part.slice_of(len(rows))]
-        task = replace(task, rows=rows, all_rows=task.rows)
-    if len(queries) > 1:  # A matrix product reads block by block, and each block would be a cache miss of its own.
-        vectors.require(rows)
-    return _search(task)
+def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:
+    """Return each query's exact top k among `rows`, which must be distinct and ascending."""
+    return _search_listed(_task(vectors, prepare(queries, metric), k, metric, rows=rows), WHOLE)
 
 
 def score_all(vectors: Vectors, query: Floats, metric: Metric, rows: Rows) -> Floats:
@@ -268,12 +267,12 @@ def _sort_scored(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows
 
 def rows_near(vectors: Vectors, query: Floats, k: int, metric: Metric) -> Rows:
     """Return candidate rows (1, m) that are sure to include the top k of one query (1, dim). Requires k <= n."""
-    return _rows_near(_task(vectors, query, k, metric), 0)[None]
+    return _rows_near(_task(vectors, prepare(query, metric), k, metric), 0)[None]
 
 
 def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candidates: Rows) -> BestRows:
     """Return the top k of each query's candidates (q, any), which must be distinct apart from -1 padding."""
-    task = _task(vectors, queries, k, metric)
+    task = _task(vectors, prepare(queries, metric), k, metric)
     present = np.flatnonzero(candidates >= 0)
     positions = present // max(1, candidates.shape[1])
     rows = candidates.reshape(-1)[present]
@@ -306,7 +305,7 @@ def try_rescore(vectors: Vectors, prepared: Floats, k: int, metric: Metric, rows
 
 def are_apart(vectors: Vectors, queries: Floats, metric: Metric, scores: Floats, others: Floats) -> Bools:
     """Return, per query, whether `scores` (q,) and `others` (q,) differ by more than float32 rounding explains."""
-    task = _task(vectors, queries, 1, metric)
+    task = _task(vectors, prepare(queries, metric), 1, metric)
     scales = np.array([_scale(task, *pair) for pair in zip(task.queries, others.tolist(), strict=True)])
     with np.errstate(invalid="ignore"):  # Scores that overflowed are not apart.
         return np.asarray(np.abs(scores - others) > 4 * (vectors.dimension + 4) * UNIT_ROUNDOFF * scales)
@@ -340,7 +339,7 @@ def empty_best_rows(query_count: int, k: int, metric: Metric) -> BestRows:
 
 def _task(
     vectors: Vectors,
-    queries: Floats,
+    prepared: Floats,
     k: int,
     metric: Metric,
     *,
@@ -348,9 +347,26 @@ def _task(
     keep: Bools | None = None,
     part: RowPart = WHOLE,
 ) -> _Task:
-    check(queries.shape[1] == vectors.dimension, "queries and vectors differ in dimension")
+    check(prepared.shape[1] == vectors.dimension, "queries and vectors differ in dimension")
     check(keep is None or len(keep) == len(vectors), "the mask and the vectors differ in length")
-    return _Task(vectors, prepare(queries, metric), k, metric, rows, keep, part)
+    return _Task(vectors, prepared, k, metric, rows, keep, part)
+
+
+def _search_listed(task: _Task, part: RowPart) -> BestRows:
+    """Search one part of the task's listed rows."""
+    rows = task.rows
+    assert rows is not None
+    if part != WHOLE:
+        rows = rows[part.slice_of(len(rows))]
+        task = replace(task, rows=rows, all_rows=task.rows)
+    if len(task.queries) > 1:  # A matrix product reads block by block, and each would be a cache miss of its own.
+        task.vectors.require(rows)
+    if len(task.queries) <= QUERY_BLOCK_MAX or len(rows) > ROW_BLOCK:
+        return _search(task)
+    # Otherwise each block of queries would gather and verify the same rows.
+    gathered = Vectors(task.vectors.take(rows), task.vectors.squares_of(rows))
+    best = _search(replace(task, vectors=gathered, rows=None, all_rows=None))
+    return BestRows(best.scores, np.append(rows, -1)[best.rows])
 
 
 def _search(task: _Task) -> BestRows:

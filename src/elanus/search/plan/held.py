@@ -28,27 +28,21 @@ class HeldCandidates(msgspec.Struct):
     estimates: dict[int, tuple[Source, EstimatedRows]] = {}
     count: int = 0
     nearest: dict[int, tuple[Source, BestRows]] = {}
-    gathered: dict[int, Source] = {}
-    """The sources that `take` has yet to scan together."""
-    gathered_row_count: int = 0
 
     def __bool__(self) -> bool:
-        return bool(self.nearest or self.exact or self.estimates or self.gathered)
+        return bool(self.nearest or self.exact or self.estimates)
 
     def take(self, searcher: SourceSearcher) -> Steps[list[Candidates]]:
-        """Remove and return all candidates: one item per segment with exact scores, then two for the others.
+        """Remove and return all candidates: one item per segment with exact scores, then one for all other segments.
 
-        Those are the results of scanning the gathered sources together, and of rescoring all estimates together.
+        That last item is the result of rescoring the candidates with estimated scores together.
         """
         for position, (source, nearest) in self.nearest.items():
             may_repeat_keys = searcher.readers[position].may_repeat_keys
             self.exact[position] = locate_nearest(source, nearest, may_repeat_keys, searcher.vector.k)
         candidates = list(map(self.exact.__getitem__, sorted(self.exact)))
         estimates = list(map(self.estimates.__getitem__, sorted(self.estimates)))
-        gathered = list(map(self.gathered.__getitem__, sorted(self.gathered)))
         self.clear()
-        if gathered:
-            candidates.append((yield from searcher.scan_together(gathered, searcher.request)))
         if estimates:
             sources, rows = zip(*estimates, strict=True)
             candidates.append((yield from searcher.rescore(sources, rows, searcher.request)))
@@ -59,5 +53,4 @@ class HeldCandidates(msgspec.Struct):
         self.nearest = {}
         self.exact = {}
         self.estimates = {}
-        self.gathered = {}
-        self.count = self.gathered_row_count = 0
+        self.count = 0

@@ -29,7 +29,6 @@ from elanus.index.planner import VectorSearch
 from elanus.index.plans import IndexPlanner
 from elanus.index.post_filter import as_planning
 from elanus.index.range_plans import SHALLOW_DEPTHS
-from elanus.index.scan.brute_force import FEW_QUERIES
 from elanus.model.chains import Chain
 from elanus.model.columns import Column
 from elanus.model.read_shape import check_plan
@@ -39,7 +38,6 @@ from elanus.model.types import Metric
 from elanus.search.candidates import Candidates, Source, locate_nearest
 from elanus.search.cutoffs import Cutoffs
 from elanus.search.fulltext.bm25_stats import apply_idf
-from elanus.search.gathered_rows import GATHERED_FLOATS_MAX
 from elanus.search.grouping.keys import row_groups_us, rows_among
 from elanus.search.grouping.reduce import merge_searched
 from elanus.search.grouping.rounds import choose_first_k
@@ -88,7 +86,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     _cutoffs: Cutoffs | None = None
     _groups: GroupedSources | None = None
     _boosts: Sequence[Filter] = ()
-    _may_gather: bool = False
     _searched_row_count: int = 0
 
     def __post_init__(self) -> None:
@@ -102,7 +99,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if vector.grouping is not None:
             self._groups = GroupedSources()
         if len(self.readers) > 1:
-            self._may_gather = len(vector.queries) > FEW_QUERIES
             if not vector.is_merged:  # Hardly a segment is too far from all of several callers' queries.
                 self._cutoffs = Cutoffs(vector.k, request.metric.larger_is_better)
             if may_share(request):
@@ -207,8 +203,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if source.is_estimated:
             self._held.estimates[source.position] = source, (yield from searcher.estimate(source, request))
             return True
-        if self._may_gather and self._try_gather(source, request):
-            return True
         nearest = yield from searcher.score(source, request, budget)
         may_repeat_keys = self.readers[source.position].may_repeat_keys
         if self._cutoffs is not None and not self._cutoffs.admit(nearest, may_repeat_keys):
@@ -217,17 +211,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             self._held.nearest[source.position] = source, nearest
         else:  # The first segment's rows may be the hits.
             self._held.exact[source.position] = locate_nearest(source, nearest, may_repeat_keys, self.vector.k)
-        return True
-
-    def _try_gather(self, source: Source, request: VectorSearch) -> bool:
-        """Hold a source for the scan of gathered rows if it suits that and there is room. Return whether it is held."""
-        held = self._held
-        row_count = held.gathered_row_count + source.passing
-        has_room = row_count * request.queries.shape[-1] <= GATHERED_FLOATS_MAX
-        if not (has_room and self._searcher.try_gather(source, request)):
-            return False
-        held.gathered[source.position] = source
-        held.gathered_row_count = row_count
         return True
 
     def _hold_for_groups(
@@ -345,9 +328,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         elif self._has_final_candidates():
             hits = _as_hits(held.exact.popitem()[1])
         elif held or self.parts:
-            part_count = (
-                len(held.nearest) + len(held.exact) + len(held.estimates) + len(held.gathered) + len(self.parts)
-            )
+            part_count = len(held.nearest) + len(held.exact) + len(held.estimates) + len(self.parts)
             with stage("reduce", parts=part_count):
                 parts = self.take_parts() if self.parts else []
                 if held:
@@ -373,7 +354,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         They are if all come from one segment that repeats no primary key and cannot hold further hits.
         """
         exact = self._held.exact
-        if len(exact) != 1 or self.parts or self._held.estimates or self._held.nearest or self._held.gathered:
+        if len(exact) != 1 or self.parts or self._held.estimates or self._held.nearest:
             return False
         ((position, candidates),) = exact.items()
         return candidates.frontier is None and not self.readers[position].may_repeat_keys

@@ -2,7 +2,7 @@
 
 A source in memory gives exact scores. One whose vectors are not at hand only estimates them from its codes, and the
 estimates of all such sources are rescored together (`index.rescoring`). Rescoring each alone would read vectors in
-proportion to the number of segments. A batch also scans the sources with few rows together (`gathered_rows`).
+proportion to the number of segments.
 """
 
 from __future__ import annotations
@@ -16,22 +16,18 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from elanus.base.runtime.offload import BYTE_US, HIT_US, LoopBudget
+from elanus.base.runtime.offload import HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.index.contract import BestRows
 from elanus.index.effort import apply_effort, plan_with_effort
 from elanus.index.known_scores import KnownScores
 from elanus.index.planner import VectorSearch, VectorSearchPlan
-from elanus.index.plans import IndexPlanner, Scan
-from elanus.index.profiling import SCAN, note_scan
 from elanus.index.range_plans import RANGE_FACTORS, SHALLOW_DEPTHS
 from elanus.index.rescoring import READ_ROW_US, EstimatedRows
 from elanus.index.splitting import split_search
-from elanus.index.vectors import Vectors
 from elanus.model.reads import VectorQuery
 from elanus.search.candidates import Candidates, Source, locate_nearest, rescore_sources
 from elanus.search.cutoffs import ScoreFloor
-from elanus.search.gathered_rows import SOURCE_ROWS_MAX, GatheredRows, gather_rows
 from elanus.search.locations import ROW_BITS
 from elanus.search.plan.drivers import SEGMENT_US, Steps, run_together
 from elanus.search.profiling import note_vector_search
@@ -74,8 +70,6 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
         """Run `request` on the segments that gave the candidates `shallow`, and return the new candidates."""
         if shallow.are_rescored:
             return self._estimate_and_rescore(shallow.sources, request)
-        if shallow.are_gathered:
-            return self.scan_together(shallow.sources, request)
         return self.find_candidates(shallow.sources[0], request)
 
     # --- exact scores -----------------------------------------------------------------------------------------------
@@ -134,60 +128,20 @@ class SourceSearcher(msgspec.Struct, kw_only=True):
             cost_us = SEGMENT_US + plan.cost_us + HIT_US * request.k * len(queries)
             if budget.covers(cost_us):
                 return plan.run(request)
-            return (yield from self._run_on_threads(plan._replace(cost_us=cost_us), request))
-
-    def _run_on_threads(self, plan: VectorSearchPlan, request: VectorSearch) -> Steps[BestRows]:
-        idle_threads = self.threads if self.count_idle_threads is None else self.count_idle_threads()
-        split = split_search(plan, request, self.threads, idle_threads)
-        if split is None:
-            nearest: BestRows = yield plan.cost_us, partial(plan.run, request)
-            return nearest
-        parts = yield plan.cost_us, split.calls
-        joined: BestRows = yield HIT_US * sum(part.rows.size for part in parts), partial(split.join, parts)
-        return joined
+            idle_threads = self.threads if self.count_idle_threads is None else self.count_idle_threads()
+            split = split_search(plan._replace(cost_us=cost_us), request, self.threads, idle_threads)
+            if split is None:
+                nearest: BestRows = yield cost_us, partial(plan.run, request)
+                return nearest
+            parts = yield cost_us, split.calls
+            joined: BestRows = yield HIT_US * sum(part.rows.size for part in parts), partial(split.join, parts)
+            return joined
 
     def _find_first_query(self, request: VectorSearch) -> VectorSearch:
         first = self._first_queries.get(request.k)
         if first is None:
             first = self._first_queries[request.k] = request.for_queries(request.queries[:1], request.k)
         return first
-
-    # --- gathered rows ----------------------------------------------------------------------------------------------
-    def try_gather(self, source: Source, request: VectorSearch) -> bool:
-        """Return whether a batch should leave this source to `scan_together`, and if so profile it as scanned.
-
-        It should if the source has few rows, which its own plan for `request` would compare by brute force.
-        """
-        scorer = source.scorer
-        vectors = scorer.planner.vectors
-        is_top_k = "radius" not in request.params and not self.vector.is_merged and scorer.lists is None
-        if not (is_top_k and source.passing <= SOURCE_ROWS_MAX and isinstance(vectors, Vectors) and vectors.is_at_hand):
-            return False
-        k = min(request.k + self.readers[source.position].may_repeat_keys, source.passing)  # As in `score`.
-        scan = plan_with_effort(scorer.planner, request.for_queries(request.queries, k), source.mask).run
-        if not (isinstance(scan, Scan) and scan.is_brute_force):
-            return False
-        with stage("vector_search", k=request.k) as span:
-            note_vector_search(span, self.readers[source.position], self.vector, scorer.vector_index)
-            note_scan(SCAN, len(request.queries), vectors, source.mask)
-        return True
-
-    def scan_together(self, sources: Sequence[Source], request: VectorSearch) -> Steps[Candidates]:
-        """Return the `request.k` nearest rows among all sources by one scan, and one more row as their frontier.
-
-        Ties and repeated keys among these rows are then settled as in a segment that is not in key order.
-        """
-        row_count = sum(source.passing for source in sources)
-        gathering_us = SEGMENT_US * len(sources) + BYTE_US * row_count * request.queries[0].nbytes
-        gathered: GatheredRows = yield gathering_us, partial(gather_rows, sources)
-        request = request.for_queries(request.queries, min(request.k + 1, row_count))
-        plan = IndexPlanner(gathered.vectors).plan_scan(request, None)
-        cost_us = plan.cost_us + HIT_US * request.k * len(request.queries)
-        with stage("gathered_scan", segments=len(sources)):
-            scores, rows = yield from self._run_on_threads(plan._replace(cost_us=cost_us), request)
-        frontier = None if request.k == row_count else scores[:, -1].copy()
-        locations = np.where(rows < 0, -1, gathered.locations[rows])
-        return Candidates(request.k, scores, locations, None, sources, frontier, are_gathered=True)
 
     # --- estimates --------------------------------------------------------------------------------------------------
     def estimate(self, source: Source, request: VectorSearch) -> Steps[EstimatedRows]:

@@ -221,9 +221,11 @@ class BuildDevice:
         now_s = self._runtime.clock.monotonic_s()
         if size.degree > DEGREE_MAX or now_s < self._resumes_s:
             return False
+        if self.name == TORCH_CPU:
+            return True  # It is never faster: it exists for tests.
         saved_s = size.estimate_kernel_s(self._threads) - size.estimate_device_s(self._products_per_s)
-        if self.name == TORCH_CPU or saved_s <= 0 or self._held_bytes:
-            return self.name == TORCH_CPU or saved_s > 0
+        if saved_s <= 0 or self._held_bytes:
+            return saved_s > 0
         self._forgone_s = saved_s + (self._forgone_s if now_s < self._wanted_s + IDLE_S_MAX else 0.0)
         self._wanted_s = now_s
         return self._forgone_s > self._start_s

@@ -201,7 +201,7 @@ def _find_covers(rows: _Rows, keys: Tensor) -> Tensor:
 
 
 def _reverse(forward: Tensor, start: int, stop: int) -> Tensor:
-    """Return, for each row of [start, stop), the keys of the nearest rows that link to it: twice as many as its slots."""
+    """Return, for each row of [start, stop), the keys of the nearest rows that link to it: two for each slot."""
     width, later = forward.shape[1], forward[start:]  # A row links only to earlier ones.
     targets = later & ROW_MASK
     sources, places = ((targets >= start) & (targets < stop)).nonzero(as_tuple=True)

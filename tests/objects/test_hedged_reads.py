@@ -39,7 +39,7 @@ class ScriptedStore(RemoteObjectStore):
         await asyncio.sleep(abs(latency_s))
         if latency_s < 0:
             raise remote._TransientFailure("slow down")
-        received.chunks.append(bytes(received.stop - received.offset))
+        received.data.write(bytes(received.stop - received.offset))
         received.offset = received.stop
 
     async def measure(self, *latencies_s: float, length: int = 100) -> tuple[int, float]:

@@ -108,8 +108,9 @@ async def cancel(case: Case) -> None:
 
 def test_every_kind_has_a_case() -> None:
     # A join has no record, and does not go on after a crash. `test_long_merges` interrupts it.
-    assert {kind.kind for kind in CASES} == set(JobKind) - {JobKind.JOIN}
-    assert {job.kind for job in RequestedJob.__subclasses__() if job is not UnsureJob} == set(JobKind)
+    requested = set(JobKind) - {JobKind.INDEX}  # A device's build is only listed. `test_device` interrupts it.
+    assert {kind.kind for kind in CASES} == requested - {JobKind.JOIN}
+    assert {job.kind for job in RequestedJob.__subclasses__() if job is not UnsureJob} == requested
 
 
 @pytest.mark.sampled(4)

@@ -16,7 +16,7 @@ from elanus.model.status import CRITICAL, WARNING, CollectionSummary, StatusRepo
 from elanus.wire.telemetry.collection_counts import OTHER, Labels
 
 STATES: Final = ("loaded", "loading", "released", "quarantined")
-JOB_KINDS: Final = ("index", "compaction", "backfill", "load", *(kind.value for kind in JobKind))
+JOB_KINDS: Final = ("compaction", "backfill", "load", *(kind.value for kind in JobKind))
 """Data nodes scale on `elanus_jobs`, so it leaves out the moves between query nodes."""
 ROLES: Final = ("proxy", "coordinator", "streaming", "query", "data")
 

@@ -82,7 +82,7 @@ def prepare_call(fixtures: Fixtures, search: Search, case: Case, queries: np.nda
     if case.client == REST:
         body = {"collectionName": name, "data": queries, "filter": condition, "limit": search.k}
         return partial(fixtures.post, "entities/search", encode_json(body))
-    params = {"params": {"exact": True}} if case.vector_type == "int8" and search.index_type == "FLAT" else {}
+    params = {"params": {"target_recall": 1}} if case.vector_type == "int8" and search.index_type == "FLAT" else {}
     return partial(fixtures.find_client(case).search, name, list(queries), condition, search.k, search_params=params)
 
 

@@ -262,7 +262,7 @@ class BuildDevice:
             self._process.stop()
 
     async def _watch(self) -> None:
-        """Stop the subprocess if it is idle, hangs, or works for a build that nobody awaits."""
+        """Stop the subprocess if it is idle, hangs, or works for an abandoned build."""
         now_s = self._runtime.clock.monotonic_s()
         if step := self._step:
             progress, since_s = step

@@ -170,7 +170,9 @@ def undelete(session: Session) -> None:
         return
     count_before = len(session.state.rows)
     for partition in past.partitions:
-        present = {row["id"] for row in session.state.rows} | session.state.replaced_keys
+        is_confined = session.config.replaces_in_partition
+        rivals = [row for row in session.state.rows if not is_confined or row["partition"] == partition]
+        present = {row["id"] for row in rivals} | session.state.replaced_keys
         rows = newest_by_key(past.select(condition.matches, principal, partition))
         session.state = session.state.insert(row for row in rows if row["id"] not in present)
     assert call()["written"] == len(session.state.rows) - count_before, condition.text

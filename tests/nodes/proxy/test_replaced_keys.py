@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 
 from elanus.meta.records import REPLACED_KEYS_VERSION
-from elanus.model.errors import ImportFailedError
+from elanus.model.errors import BadParameterError, ImportFailedError
 from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
 from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
+from elanus.model.row_edits import EditRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.nodes.cluster.protocol_version import REPLACES_KEYS
@@ -190,6 +191,77 @@ def test_a_partition_key_replaces_nothing_and_a_delete_stays_in_its_partitions()
         assert (await client.delete("value != 2")).delete_count == 4
         await world.crash()
         assert (await client.values(), await client.count()) == ({1: 2, 2: 2}, 2)
+
+    play(scenario, CODEC)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_delete_by_filter_removes_no_current_row_that_does_not_match(seed: int) -> None:
+    """Under a partition key of one partition, or in a collection from before the protocol version."""
+    rng, has_tenants = random.Random(seed), seed % 3 > 0
+    tenant = FieldSchema(0, "tenant", DataType.INT64, is_partition_key=has_tenants)
+    stored: list[dict[str, Any]] = []
+    outcomes: Counter[bool] = Counter()
+
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(TEXT_ID if seed % 2 else FIELDS[0], *FIELDS[1:], tenant))
+        world.process.leader.context.protocol.active = REPLACES_KEYS - (not has_tenants)
+        await client.create(shard_count=2, partition_count=int(has_tenants))
+        world.process.leader.context.protocol.active = REPLACES_KEYS
+        for step in range(40):
+            for number in rng.sample(range(40), 3):
+                key, owner = f"k{number}" if seed % 2 else number, rng.randrange(3) if has_tenants else 0
+                stored.append(row(number, rng.randrange(8), id=key, tenant=owner))
+            await client.insert(stored[-3:])
+            if step % 10 == 0:
+                await client.flush()
+            value = rng.randrange(8)
+            keys = {one["id"] for one in stored if one["value"] == value}
+            current = {(one["id"], one["tenant"]): one["value"] for one in stored if one["id"] in keys}
+            outcomes[is_safe := set(current.values()) <= {value}] += 1
+            if not is_safe:
+                with pytest.raises(BadParameterError, match="with one that does not match"):
+                    await client.delete(f"value == {value}")
+                assert await client.count() == len(stored)
+            await (client.delete(f"value == {value}") if is_safe else client.delete_ids(sorted(keys)))
+            stored[:] = [one for one in stored if one["id"] not in keys]
+            assert await client.count() == len(stored)
+
+    play(scenario, CODEC)
+    assert min(outcomes[True], outcomes[False]) > 0
+
+
+def test_tenants_rows_of_one_key_are_merged_only_on_request() -> None:
+    tenant = FieldSchema(0, "value", DataType.INT64, is_partition_key=True)
+
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=tuple(tenant if field.name == "value" else field for field in FIELDS))
+        await client.create(partition_count=1)
+        await client.insert([row(1, 1), row(2, 1), row(3, 1)])
+        await client.insert([row(1, 2, name="secret"), row(2, 2), row(3, 1)])
+        with pytest.raises(BadParameterError, match="key 1 has rows with several values of the partition key"):
+            await client.upsert([{"id": 1, "value": 1}], partial_update=True)
+        await client.upsert([{"id": 3, "value": 3}], partial_update=True)
+        assert await client.count() == 5
+        await world.proxy.alter_collection(AlterPropertiesRequest(collection="c", properties=REPEATED_KEYS))
+        await client.upsert([{"id": 1, "value": 1}], partial_update=True)
+        await client.delete("value == 2")
+        assert await client.values() == {1: 1, 3: 3}
+
+    play(scenario, CODEC)
+
+
+def test_an_undelete_brings_back_keys_that_another_partition_repeats() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(properties=HOUR)
+        await client.create_partition("a")
+        await client.insert(rows(range(3), 1))
+        await client.insert(rows(range(3), 2), partition="a")
+        undelete = EditRequest(collection="c", as_of=await now(world))
+        await client.delete("value == 1")
+        assert [(await world.proxy.edit_rows(undelete)).written_count for _ in range(2)] == [3, 0]
+        assert (await client.count("value == 1"), await client.count()) == (3, 6)
 
     play(scenario, CODEC)
 

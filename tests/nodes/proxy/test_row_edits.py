@@ -112,7 +112,7 @@ def test_invalid_edits_are_refused_even_if_nothing_matches() -> None:
 @pytest.mark.usefixtures("small_pages")
 def test_undelete_brings_back_only_absent_unexpired_rows() -> None:
     async def scenario(world: World) -> None:
-        client = await create(world, 10, properties={"collection.ttl.seconds": "60"})
+        client = await create(world, 10, properties={"collection.ttl.seconds": "60", "primary_key.unique": "true"})
         await world.sleep(50)
         await client.create_partition("other")
         await client.insert(rows(range(10, 100)), partition="other")

@@ -9,6 +9,7 @@ Rules of a delete that reads first, as every delete does under a row policy:
 3. After a conflict the shard is read with the whole filter again, since an edit can give a row a new key.
 4. From then on the delete has priority, so that it ends beside a writer that never stops (`streaming.write_conflicts`).
 5. A key is deleted only in the partitions in which it has matched, since tenants' partitions may repeat keys.
+   There it must have no other current row (`repeated_keys`).
 """
 
 from __future__ import annotations
@@ -36,10 +37,16 @@ from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, is_always_true, listed_keys
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.shard_router import ShardRouter
+from elanus.nodes.proxy.shard_router import ShardRouter, route_of
 from elanus.nodes.proxy.writes.complete_reads import CompleteReader
 from elanus.nodes.proxy.writes.misspelt_keys import check_dynamic_keys
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
+from elanus.nodes.proxy.writes.repeated_keys import (
+    check_current_rows_match,
+    list_each_row,
+    list_rows_of_keys,
+    may_repeat_keys,
+)
 from elanus.rows.routing import rows_by_shard, shards_of
 from elanus.search.merging.reduce import key_ranks
 
@@ -106,8 +113,8 @@ class Deleter:
         """Read the matching keys and delete them. Return their count, and the timestamp of the newest record."""
         clock = self._runtime.clock
         read = _matching_read(entry, request, scope)
-        if not scope and self._protocol.active >= SCOPES_DELETES:
-            read = replace(read, with_partitions=True, with_repeated_keys=True)
+        if self._protocol.active >= SCOPES_DELETES:
+            read = list_each_row(entry, read)
         pending = {shard.vchannel for shard in entry.shards}
         count, timestamp, edit_pause_s = 0, 0, 0.0
         try:
@@ -151,14 +158,29 @@ class Deleter:
         keys = found_keys(matches)
         if not len(keys):
             return []
-        read_at = {shard.vchannel: part.read_timestamp for shard, part in zip(list_owners(entry), matches, strict=True)}
+        matches_of = {shard.vchannel: part for shard, part in zip(list_owners(entry), matches, strict=True)}
         scopes = _found_partitions(matches) if read.with_partitions else scope
         writes = await run_or_offload(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scopes)
-        writes = [_guard(write, read_at[write.vchannel]) for write in writes]
+        if read.with_repeated_keys and may_repeat_keys(entry):
+            for write in writes:
+                await self._check_other_rows(request, entry, write, matches_of[write.vchannel])
+        writes = [_guard(write, matches_of[write.vchannel].read_timestamp) for write in writes]
         if entry.guard is None:
             return writes
         authorized = await asyncio.gather(*[self._protected.authorize(request, entry, write) for write in writes])
         return [write for write in authorized if write is not None]
+
+    async def _check_other_rows(
+        self, request: DeleteRequest, entry: AdmittedEntry, write: ShardWrite, matches: QueryResult
+    ) -> None:
+        """Raise BadParameterError if the record would remove a current row that is not among its shard's matches."""
+        partition_ids = tuple(np.unique(matches.fields[PARTITION_IDS_ID].values).tolist())
+        read = list_rows_of_keys(entry, write.touched_keys(entry.primary.field_id), partition_ids)
+        (stored,) = await self._reader.query(
+            request, entry, read, "delete", lambda entry: [replace(route_of(entry, write), followers=())]
+        )
+        cost_us = HIT_US * (matches.row_count + stored.row_count)
+        await run_or_offload(self._runtime.compute, cost_us, check_current_rows_match, entry, matches, stored)
 
 
 def _matching_read(entry: CollectionEntry, request: DeleteRequest, scope: int) -> ShardRead:

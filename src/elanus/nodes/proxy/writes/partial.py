@@ -52,6 +52,7 @@ from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, write_error
 from elanus.nodes.proxy.writes.complete_reads import CompleteReader
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
+from elanus.nodes.proxy.writes.repeated_keys import check_one_tenant, list_rows_of_keys, may_repeat_keys
 from elanus.nodes.proxy.writes.writer import upsert_record
 from elanus.rows.defaults import filler, missing_subfield, omitted_column
 from elanus.rows.field_ops import Change, apply_field_change, check_replacements, key_at
@@ -282,6 +283,8 @@ class Patch:
 
     async def check_stored(self, query: RunQuery, stored: QueryResult) -> None:
         """Raise RequestError if the rows that were read must not be replaced. `query` reads their shard."""
+        if self.entry.partition_key is not None and may_repeat_keys(self.entry) and stored.row_count:
+            check_one_tenant(self.entry, await query(list_rows_of_keys(self.entry, self.victims, None)))
 
     def select(self, positions: Rows, stored: QueryResult) -> tuple[Patch, Rows]:
         """Return the patch for the rows to write, and their positions in `stored` (-1: absent)."""

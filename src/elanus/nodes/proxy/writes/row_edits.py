@@ -139,12 +139,20 @@ class _Update(Patch):
 
 
 class _Undelete(Replacement):
-    """Writes the rows whose keys no row has, in any partition and whoever owns it."""
+    """Writes the rows whose keys no row has, whoever owns it.
+
+    Where an insert replaces rows only in its partition, tenants' partitions may repeat keys, so only that one counts.
+    """
 
     is_divisible: ClassVar[bool] = True
 
     def stored_rows_read(self) -> ShardRead:
-        return replace(super().stored_rows_read(), partition_ids=None, is_repeatable=True)
+        is_confined = self.entry.view.replaces_in_partition and not self.entry.primary.auto_id
+        partition_ids = (self.partition_id,) if is_confined else None
+        return replace(super().stored_rows_read(), partition_ids=partition_ids, is_repeatable=True)
+
+    async def check_stored(self, query: RunQuery, stored: QueryResult) -> None:
+        """Accept any rows, since none is replaced."""
 
     def route(self, entry: AdmittedEntry, shard: int) -> ShardRoute:
         return _without_policies(entry).shards[shard]

@@ -18,9 +18,7 @@ from dataclasses import replace
 
 import msgspec
 import numpy as np
-import pyarrow.compute as pc
 
-from elanus.base.chunked_numpy import distinct
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import run_or_offload
 from elanus.model.columns import Batch, Column
@@ -34,6 +32,7 @@ from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.partial import PartialUpserter, Patch, Replacement, name_columns
 from elanus.nodes.proxy.writes.protected import ProtectedWriter
+from elanus.nodes.proxy.writes.repeated_keys import has_repeats
 from elanus.nodes.proxy.writes.supplied_values import relax_rules
 from elanus.nodes.proxy.writes.writer import (
     check_filled_size,
@@ -143,12 +142,3 @@ def _validate(rules: RowRules, request: InsertRequest) -> dict[str, Column]:
     if has_repeats(sent[rules.primary.name]):
         raise BadParameterError("duplicate primary keys are not allowed in the same batch")
     return sent
-
-
-def has_repeats(keys: Column) -> bool:
-    """Return whether the column contains a duplicate key."""
-    if len(keys) < 2:
-        return False
-    if isinstance(keys.values, np.ndarray):
-        return len(distinct(keys.values)) < len(keys)
-    return int(pc.count_distinct(keys.values).as_py()) < len(keys)

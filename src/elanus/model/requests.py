@@ -367,8 +367,6 @@ class InsertRequest(RowRequest, frozen=True, kw_only=True):
     partial_update: bool = False
     updates: tuple[FieldUpdate, ...] = ()
     condition: WriteCondition | None = None
-    operations: tuple[tuple[str, FieldOperation], ...] = ()
-    """The first release's form of `updates`. No alias can add a field to a Struct."""
     keeps_keys: bool = False
     keeps_outputs: bool = False
     """For both, see `nodes.proxy.writes.supplied_values`."""
@@ -376,10 +374,6 @@ class InsertRequest(RowRequest, frozen=True, kw_only=True):
     """Set by access control to the user, if the request has one of these options without the privilege."""
     keeps_hidden_keys: bool = False
     """Whether a dynamic key may have a field's name, as one that was stored before the field was added."""
-
-    def __post_init__(self) -> None:
-        if self.operations:
-            msgspec.structs.force_setattr(self, "updates", tuple(FieldUpdate(*pair) for pair in self.operations))
 
     @property
     def is_partial(self) -> bool:

@@ -233,7 +233,7 @@ class AccessSettings(Section, frozen=True, kw_only=True):
         Meta(description="Claims that a token must have with exactly these values, such as `hd=acme.com`, or a table."),
     ] = ""
     oidc_principal_claim: Annotated[
-        str, Meta(description="The claim that fixes the principal of row policies. Empty: the client names it.")
+        str, Meta(description="The claim that fixes the principal of row policies. Empty: as for other users.")
     ] = ""
 
 
@@ -378,7 +378,7 @@ class SegmentSettings(Section, frozen=True, kw_only=True):
         Meta(
             ge=1,
             description="Above this many open shards for each streaming node, the least recently used collections "
-            "become dormant: they stay loaded, and their next request opens them. See docs/guides/multitenancy.md.",
+            "become dormant: they stay loaded, and their next request opens them. See docs/guides/sizing.md.",
         ),
     ] = OPEN_SHARDS_MAX
 

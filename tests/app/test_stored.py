@@ -273,10 +273,23 @@ def fill_version_10(client: MilvusClient) -> None:
     client.flush("learned")
 
 
+def fill_version_11(client: MilvusClient) -> None:
+    """Add a collection whose inserts replace rows. A delete from two of its partitions is flushed, and one is not."""
+    client.create_collection("tenants", dimension=2, consistency_level="Strong")
+    client.create_partition("tenants", "other")
+    for version in (1, 2):
+        for tenant in ("_default", "other"):
+            rows = [{"id": key, "vector": [key, 1], "name": f"{tenant} {key} v{version}"} for key in range(6)]
+            client.insert("tenants", rows, partition_name=tenant)
+    client.delete("tenants", filter='name in ["_default 0 v2", "other 1 v2"]')
+    client.flush("tenants")
+    client.delete("tenants", filter='name in ["_default 2 v2", "other 3 v2"]')
+
+
 def list_cases(*names: str) -> list[object]:
     """Return the test cases of these examples: each store, and in the extended tier its backup and any bucket."""
     others = [f"backup-{name}" for name in names]
-    others += [f"bucket-{name}" for name in names if name in ("4", "5", "6", "7", "8", "9", "10")]
+    others += [f"bucket-{name}" for name in names if name in ("4", "5", "6", "7", "8", "9", "10", "11")]
     return [*names, *(pytest.param(name, marks=pytest.mark.extended) for name in others)]
 
 
@@ -475,7 +488,22 @@ def test_searched_dynamic_fields_and_sparse_blocks_of_version_10_open(start: Sta
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", *map(str, range(3, 11))), "new"])
+@pytest.mark.parametrize("example", list_cases("11"))
+def test_replaced_keys_and_deletes_by_partition_of_version_11_open(start: Start, example: str) -> None:
+    server = start(example)
+    try:
+        client = MilvusClient(server.uri)
+        client.insert("tenants", [{"id": 5, "vector": [5, 1], "name": "other 5 v3"}], partition_name="other")
+        for tenant, versions in (("_default", {1: 2, 3: 2, 4: 2, 5: 2}), ("other", {0: 2, 2: 2, 4: 2, 5: 3})):
+            rows = client.query("tenants", "id >= 0", ["name"], partition_names=[tenant])
+            assert [row["name"] for row in rows] == [f"{tenant} {key} v{version}" for key, version in versions.items()]
+        assert list(client.query("tenants", output_fields=["count(*)"])) == [{"count(*)": 8}]
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("example", [*list_cases("1", "2", "3d98ea92", *map(str, range(3, 12))), "new"])
 def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, start: Start, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
     server = start_on_a_new_store(tmp_path) if example == "new" else start(example)

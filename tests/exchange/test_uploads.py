@@ -218,3 +218,17 @@ def test_one_note_names_the_prose_that_front_matter_loses(uploads: Uploads) -> N
     assert "ingredients, steps" in note and [row["path"] for row in uploads.rows() if "cumin" in row["text"]] == [
         "c.md"
     ]
+
+
+@pytest.mark.extended
+def test_files_that_have_not_moved_keep_their_passages(uploads: Uploads) -> None:
+    old = uploads.write({"moved.md": TEXTS[0], "stays.md": TEXTS[1], "copied.md": TEXTS[2], "gone.md": "Gone."})
+    uploads.load(old)
+    new = uploads.write({"copied.md": TEXTS[2]})
+    (old / "moved.md").rename(new / "moved.md")
+    (old / "gone.md").unlink()
+    assert "keeps 1 passage under the former path" in " ".join(uploads.load(new, moved_from=str(old)).notes)
+    assert uploads.bodies(old) == [("stays.md", TEXTS[1])]
+    assert uploads.bodies(new) == [("copied.md", TEXTS[2]), ("moved.md", TEXTS[0])]
+    uploads.load(uploads.home, moved_from=str(old))  # It has the file too, so one copy is enough.
+    assert uploads.bodies(old) == []

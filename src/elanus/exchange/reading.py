@@ -3,6 +3,9 @@
 Like a query iterator, it pages by primary key, and every page uses the timestamp that the server returned at the start.
 The next page is prefetched while the current one is consumed.
 
+A query returns one row of each key, although partitions, and tenants under a partition key, may share keys. So each
+page is compared with the count of its range of keys. Where rows hide each other, the rest is read in narrower scopes.
+
 `elanus.splits` divides such a read into ranges of keys, which other processes can read in parallel. Their bounds are
 quantiles of a sample, so they do not depend on the segments.
 """
@@ -22,12 +25,13 @@ from functools import partial
 from itertools import chain, pairwise, zip_longest
 from typing import Any, Final, NamedTuple, Self, SupportsIndex
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.errors import InvariantError
 from elanus.base.limits import MIB
-from elanus.exchange.client import MilvusServer, call_errors, key_values, refuse
+from elanus.exchange.client import MilvusServer, call_errors, describe_error, key_values, refuse
 from elanus.exchange.columns import arrow_schema, record_batch
 from elanus.model.durations import parse_duration_ms
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
@@ -81,6 +85,15 @@ class _Selection(NamedTuple):
     names: tuple[str, ...]
     rls_principal: str
     skip_rls: bool
+
+
+class _Scope(NamedTuple):
+    """The rows of a read in these partitions that have `after` < key and `low` <= partition key < `high`."""
+
+    partitions: tuple[str, ...]
+    after: int | str | None = None
+    low: int | str | None = None
+    high: int | str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -207,6 +220,9 @@ def read(
     `as_of`, it is the snapshot of that earlier time within the collection's history: a `datetime`, an ISO 8601 string
     (both local time if they have no offset), Unix seconds, or a duration before now such as "10m".
     With one of `elanus.splits` in place of the name, it has the rows of that split.
+
+    Each partition, or each value of a partition key, contributes its newest row of a key. If a key repeats, the
+    remaining rows may come in several ascending runs, such as one for each partition.
     Raises MilvusException, also while batches are read.
     """
     split = None
@@ -226,7 +242,7 @@ def read(
         refuse(error.code, error.message)
     names = tuple(columns or [field.name for field in chosen])
     selection = _Selection(filter, tuple(partitions), names, rls_principal, skip_rls)
-    pages = _Pages(server, collection, collection_id, schema.primary, selection)
+    pages = _EachOwnersPages(server, collection, collection_id, schema, selection)
     if split is not None:
         pages.pin_split(split)
     elif as_of is None:
@@ -234,6 +250,32 @@ def read(
     else:
         pages.pin_time(_time_ms(as_of))
     return pa.RecordBatchReader.from_batches(arrow_schema(chosen), _batches(pages, chosen))
+
+
+def read_newest(
+    client: Any,
+    collection: str,
+    *,
+    columns: Sequence[str],
+    filter: str = "",
+    rls_principal: str = "",
+    skip_rls: bool = False,
+) -> pa.RecordBatchReader:
+    """Like `read`, but return only the newest row of each key, whichever partition or tenant has it."""
+    server = MilvusServer(client)
+    schema, collection_id = server.describe(collection)
+    chosen = chosen_fields(schema, columns)
+    selection = _Selection(filter, (), tuple(columns), rls_principal, skip_rls)
+    pages = _Pages(server, collection, collection_id, schema.primary, selection)
+    pages.pin_timestamp()
+    return pa.RecordBatchReader.from_batches(arrow_schema(chosen), _batches(pages, chosen))
+
+
+def describe_bounds(batch: pa.RecordBatch, fields: Sequence[FieldSchema]) -> str:
+    """Return a filter for the rows whose values of these fields lie between the batch's lowest and highest."""
+    lowest = (_compare(field, ">=", pc.min(batch[field.name]).as_py()) for field in fields)
+    highest = (_compare(field, "<=", pc.max(batch[field.name]).as_py()) for field in fields)
+    return _conjoin(*lowest, *highest)
 
 
 def interleave(readers: Sequence[pa.RecordBatchReader]) -> pa.RecordBatchReader:
@@ -248,7 +290,7 @@ def _conjoin(*conditions: str) -> str:
     return present[0] if len(present) == 1 else " and ".join(f"({condition})" for condition in present)
 
 
-def _compare(key: FieldSchema, operator: str, value: int | str) -> str:
+def _compare(key: FieldSchema, operator: str, value: int | str | list[Any]) -> str:
     return f"{key.name} {operator} {json.dumps(value, ensure_ascii=False)}"  # JSON's literals are valid in filters.
 
 
@@ -287,7 +329,7 @@ def _batches(pages: _Pages, chosen: tuple[FieldSchema, ...]) -> Iterator[pa.Reco
 
 
 class _Pages:
-    """The pagination state of one read."""
+    """The pagination state of one read, which has the newest row of each key."""
 
     def __init__(
         self, server: MilvusServer, collection: str, collection_id: int, key: FieldSchema, selection: _Selection
@@ -350,7 +392,7 @@ class _Pages:
     def sample_keys(self, count: int) -> pa.Array:
         """Return about `count` of the keys at random, or all if there are fewer than twice as many, in order."""
         condition = self._selection.filter
-        row_count = int(self._query(condition, ("count(*)",), {}).fields[0].column.values[0])
+        row_count = self._count(condition)
         if row_count < 2 * count:
             page = self._query(
                 condition or _compare(self._key, ">=", _lowest_key(self._key)), self._selection.names, {}
@@ -362,8 +404,11 @@ class _Pages:
             )
         return pc.unique(self._keys_of(page)).sort() if page.row_count else pa.array([])
 
+    def _count(self, condition: str) -> int:
+        return int(self._query(condition, ("count(*)",), {}).fields[0].column.values[0])
+
     def _keys_of(self, page: _Page) -> pa.Array:
-        return pa.array(next(field.column.values for field in page.fields if field.name == self._key.name))
+        return _values_of(page, self._key)
 
     def next(self) -> _Page:
         """Return the next page, which is empty at the end."""
@@ -404,6 +449,93 @@ class _Pages:
             consistency_level=int(ConsistencyLevel.STRONG),
         )
         return _page(self._server.call("Query", request.SerializeToString()))
+
+
+class _EachOwnersPages(_Pages):
+    """Pages with the newest row of each key and owner. An owner is a partition, or a value of the partition key."""
+
+    def __init__(
+        self, server: MilvusServer, collection: str, collection_id: int, schema: CollectionSchema, selection: _Selection
+    ) -> None:
+        self._tenant = tenant = schema.partition_key
+        if tenant is not None and tenant.name not in selection.names:
+            selection = selection._replace(names=(*selection.names, tenant.name))
+        super().__init__(server, collection, collection_id, schema.primary, selection)
+        self._filter = selection.filter
+        self._scope = _Scope(selection.partitions)
+        self._later_scopes: list[_Scope] = []
+        """A stack."""
+        self._has_one_owner = tenant is None and len(selection.partitions) == 1
+
+    def next(self) -> _Page:
+        """Return the next page, which is empty at the end."""
+        while True:
+            scope = self._scope._replace(after=self._last)
+            page = super().next()
+            if page.row_count:
+                if self._has_one_owner or not (parts := self._divide(scope, page)):
+                    return page
+                self._later_scopes += reversed(parts)
+            elif not self._later_scopes:
+                return page
+            self._enter(self._later_scopes.pop())
+
+    def _enter(self, scope: _Scope) -> None:
+        self._scope, self._last, self._rows = scope, scope.after, FIRST_PAGE_ROWS
+        bounds = []
+        if self._tenant is not None:
+            limits = ((">=", scope.low), ("<", scope.high))
+            bounds = [_compare(self._tenant, operator, value) for operator, value in limits if value is not None]
+        self._selection = self._selection._replace(filter=_conjoin(self._filter, *bounds), partitions=scope.partitions)
+
+    def _divide(self, scope: _Scope, page: _Page) -> list[_Scope]:
+        """Return the parts in which to read a scope, or none if its first page hides no other owner's row."""
+        after = "" if scope.after is None else _compare(self._key, ">", scope.after)
+        span = _conjoin(self._selection.filter, after, _compare(self._key, "<=", self._keys_of(page)[-1].as_py()))
+        if self._count(span) <= page.row_count:
+            return []
+        if self._tenant is not None:
+            middle = self._find_rival(self._tenant, page, span)
+            return [] if middle is None else [scope._replace(high=middle), scope._replace(low=middle)]
+        partitions = dict.fromkeys(scope.partitions or self._list_partitions())
+        self._has_one_owner = True
+        return [scope._replace(partitions=(name,)) for name in partitions] if len(partitions) > 1 else []
+
+    def _find_rival(self, tenant: FieldSchema, page: _Page, span: str) -> int | str | None:
+        """Return the greater of two tenants that share a key of the page, or None if no two do.
+
+        The page's tenants are numbered from 1, and all others 0. Two numbers differ in some bit, so one query for each
+        bit finds any row whose tenant is not that of its key in the page.
+        """
+        keys, tenants = self._keys_of(page), _values_of(page, tenant)
+        numbers = np.asarray(pc.dictionary_encode(tenants).indices) + 1
+        for bit in range(int(numbers.max()).bit_length()):
+            has_bit = pa.array((numbers >> bit & 1).astype(np.bool_))
+            of_keys = _compare(self._key, "in", keys.filter(has_bit).to_pylist())
+            of_tenants = _compare(tenant, "in", pc.unique(tenants.filter(has_bit)).to_pylist())
+            differs = f"({of_keys} and not ({of_tenants})) or ({of_tenants} and not ({of_keys}))"
+            found = self._query(_conjoin(span, differs), (self._key.name, tenant.name), {"limit": 1})
+            if found.row_count:
+                shown = tenants.filter(pc.equal(keys, self._keys_of(found)[0]))
+                rivals: list[int | str] = [_values_of(found, tenant)[0].as_py(), *shown.to_pylist()]
+                return max(rivals)
+        return None
+
+    def _list_partitions(self) -> list[str]:
+        request = messages().ShowPartitionsRequest(collection_name=self._collection)
+        try:
+            reply = self._server.call("ShowPartitions", request.SerializeToString())
+        except call_errors() as error:
+            refuse(
+                RequestError.code,
+                f"{self._collection} repeats primary keys, so it is read partition by partition, but listing those "
+                f"failed ({describe_error(error)}): use a role with the privilege ShowPartitions",
+            )
+        return list(messages().ShowPartitionsResponse.FromString(reply).partition_names)
+
+
+def _values_of(page: _Page, wanted: FieldSchema) -> pa.Array:
+    return pa.array(next(field.column.values for field in page.fields if field.name == wanted.name))
 
 
 def _lowest_key(key: FieldSchema) -> int | str:

@@ -20,7 +20,7 @@ from elanus.exchange.batches import split_chunks
 from elanus.exchange.client import MilvusServer, call_errors, describe_error
 from elanus.exchange.columns import record_batch
 from elanus.exchange.notes import Advice, Note, Option
-from elanus.exchange.reading import decode_page, read
+from elanus.exchange.reading import decode_page, read_newest
 from elanus.exchange.reporter import Progress
 from elanus.model.passages import has_passages
 from elanus.model.properties import ROW_SECURITY_PROPERTY, is_enabled
@@ -127,7 +127,7 @@ class OtherRows:
     def find(self, client: Any, keys: pa.Array) -> None:
         """Read all stored keys, and keep those that are not among these. Raises the server's refusal."""
         name = self._schema.primary.name
-        stored = read(client, self._schema.name, columns=[name], **self._row_security)
+        stored = read_newest(client, self._schema.name, columns=[name], **self._row_security)
         # Each comparison hashes the table's keys, so it takes at least as many stored ones.
         blocks = split_chunks(stored, needed_bytes=GIB, rows_max=max(COMPARED_KEYS_MIN, len(keys)))
         with pa.ipc.new_stream(self._file, stored.schema) as spool:

@@ -135,6 +135,19 @@ def test_a_doubt_names_its_option(tmp_path: Path, content: bytes, option: str) -
         read(save(tmp_path, content))
 
 
+@pytest.mark.parametrize("separator", [",", "\t"])
+def test_a_padded_number_beside_a_bare_integer_is_ambiguous(tmp_path: Path, separator: str) -> None:
+    def write(*cells: str) -> Path:
+        return save(tmp_path, f"item{separator}stock\n" + "".join(f"a{separator}{cell}\n" for cell in cells))
+
+    with pytest.raises(UnreadableError, match=r"'1\.200' .* --decimal"):
+        read(write("1.200", "950", "3.125"))
+    for mark, expected in ((",", [1200, 950]), (".", [1.2, 950])):
+        assert taken(write("1.200", "950"), request=[mark])[1]["stock"].to_pylist() == expected
+    for cells in ("0.125 1.125 2", "1.125 2", "1.200 3.500", "1.200 950.000", "1.200 0.500 2", "1.200 2.5 3"):
+        assert [row[1] for row in read(write(*cells.split()))] == list(map(float, cells.split()))
+
+
 def test_a_mistyped_cell_scales_no_column(tmp_path: Path) -> None:
     text = 'people,area\n"12,500",10.5\n"48,200",3\n"7,90",4\n"130,000",5\n'
     assert read(save(tmp_path, text))[0] == ("12,500", 10.5)

@@ -51,6 +51,7 @@ _DATE_NAME: Final = re.compile(r"date|datum|time|born|created|updated|released|p
 _DATE_SERIAL: Final = re.compile(r"[2-5]\d{4}([.,]\d+)?")
 """The days since 1900 by which a spreadsheet stores the years 1954 to 2064."""
 _DECIMAL_COMMA: Final = r"\d,\d\d?\D*$"
+_BARE_INTEGER, _PADDED_GROUP = r"^\s*[-+]?\d+\s*$", r"\.\d\d0\s*$"
 _DECIDING_SHARE, _STRAY_COMMA_SHARE = 1 / 100, 1 / 3
 _HOPELESS: Final = 100
 """A type that has matched no value is abandoned after this many mismatches."""
@@ -116,6 +117,8 @@ class ColumnSurvey:
         """For each decimal mark, how many of its cells are numbers only with that mark."""
         self._doubtful_count = 0
         """How many are different numbers with the two marks."""
+        self._has_bare_integer = self._has_padded_group = False
+        """Whether it has a cell like 950, and one like 1.200."""
         self._comma_quantity_count = 0
         self._first_masked: AmbiguousValue | None = None
         self.is_verbatim = False
@@ -167,6 +170,9 @@ class ColumnSurvey:
             else:
                 self._see_documents(present, lines)
             self._see_texts(present, lines)
+            if is_text and self._fits((DataType.DOUBLE, ParseConventions(","))):
+                self._has_bare_integer = self._has_bare_integer or _has_match(present, _BARE_INTEGER)
+                self._has_padded_group = self._has_padded_group or _has_match(present, _PADDED_GROUP)
         if not is_text:
             self.types.add(array.type)
             self.integer_times.see(present)
@@ -301,7 +307,9 @@ class ColumnSurvey:
         if DataType.DOUBLE not in self.doubts:
             return (self.vote(DataType.DOUBLE) or ParseConventions()).decimal
         is_plain = self.has_points and not (self._has_doubtful_comma or "," in self._decided_marks)
-        return requested or ("." if is_plain else "")
+        # A program that pads 1.2 to 1.200 also pads 950.
+        may_be_grouped = self._has_padded_group and self._has_bare_integer and not self._decided_marks
+        return requested or ("." if is_plain and not may_be_grouped else "")
 
     def found(self, spelling: ParseConventions) -> ColumnType:
         """Return the column's type. The decimal mark of `spelling` is the user's for ambiguous columns, or empty."""
@@ -395,6 +403,10 @@ class ColumnSurvey:
 def _find_first(texts: pa.Array, lines: npt.NDArray[np.int64], pattern: str) -> AmbiguousValue | None:
     position = pc.index(pc.match_substring_regex(texts, pattern), True).as_py()
     return AmbiguousValue(int(lines[position]), texts[position].as_py()) if position >= 0 else None
+
+
+def _has_match(texts: pa.Array, pattern: str) -> bool:
+    return bool(pc.any(pc.match_substring_regex(texts, pattern)).as_py())
 
 
 def _spread(values: pa.Array) -> pa.Array:

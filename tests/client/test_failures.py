@@ -12,7 +12,7 @@ from typing import Any
 
 import grpc
 import pytest
-from pymilvus import MilvusException
+from pymilvus import FieldOp, MilvusException
 from pymilvus.grpc_gen import common_pb2, milvus_pb2
 
 import elanus
@@ -28,23 +28,25 @@ STALL, DROP = "stall", "drop"
 
 
 class ScriptedServer:
-    """Answers each Insert by the next entry of `script`, or else with success."""
+    """Answers each write by the next entry of `script`, or else with success."""
 
     def __init__(self, served: Served) -> None:
         self.served = served
         self.script: list[Any] = []
         self.transports: list[str] = []
-        """For each Insert that was run, "direct" or "grpc"."""
+        """For each write that was run, "direct" or "grpc"."""
         methods: Any = served.server._host.site.methods
         methods[f"{SERVICE}Connect".encode()] = Method(self._connect)
         methods[f"{SERVICE}DescribeCollection".encode()] = Method(self._describe)
-        methods[f"{SERVICE}Insert".encode()] = Method(self._insert)
+        for name in ("Insert", "Upsert"):
+            methods[f"{SERVICE}{name}".encode()] = Method(self._insert)
 
     async def _connect(self, message: bytes, call: GrpcCall) -> bytes:
         return b""
 
     async def _describe(self, message: bytes, call: GrpcCall) -> bytes:
-        schema = {"fields": [{"name": "id", "data_type": "Int64", "is_primary_key": True}]}
+        is_automatic = milvus_pb2.DescribeCollectionRequest.FromString(message).collection_name == "automatic"
+        schema = {"fields": [{"name": "id", "data_type": "Int64", "is_primary_key": True, "autoID": is_automatic}]}
         return bytes(milvus_pb2.DescribeCollectionResponse(schema=schema).SerializeToString())
 
     async def _insert(self, message: bytes, call: GrpcCall) -> bytes:
@@ -77,6 +79,9 @@ class Caller:
 
     def insert(self, **options: Any) -> Any:
         return self._result(self.client.insert("notes", {"id": 1}, **options))["insert_count"]
+
+    def call(self, method: str, *args: Any, **options: Any) -> Any:
+        return self._result(getattr(self.client, method)(*args, **options))
 
     def close(self) -> None:
         self._result(self.client.close())
@@ -149,16 +154,19 @@ def test_a_write_after_the_server_closed_the_connection_runs_once(
     assert server.transports == ["direct"] * 2
 
 
-def test_pymilvus_retries_a_write_whose_connection_broke(
+def test_a_write_whose_connection_broke_is_resent_only_if_that_adds_nothing(
     server: ScriptedServer, connect: Callable[..., Caller]
 ) -> None:
     caller = connect()
-    server.script = [DROP]
-    assert caller.insert() == 1
-    assert len(server.transports) == 3
-    server.script = [DROP]
-    with pytest.raises(MilvusException, match="Retry run out"):
-        caller.insert(retry_times=0)
+    appending = {"field_ops": {"tags": FieldOp.array_append()}}
+    for method, name, options in [("insert", "notes", {}), ("upsert", "automatic", {}), ("upsert", "notes", appending)]:
+        server.script, server.transports = [DROP], []
+        with pytest.raises(MilvusException, match=r"outcome of \w+ is unknown"):
+            caller.call(method, name, {"id": 1}, **options)
+        assert len(server.transports) == 1
+    server.script, server.transports = [DROP], []
+    caller.call("upsert", "notes", {"id": 1})
+    assert len(server.transports) == 2
 
 
 def test_a_server_without_the_protocol_is_asked_once(

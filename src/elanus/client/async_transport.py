@@ -125,7 +125,7 @@ class AsyncConnectionPool:
                     connection.close()
                     if not isinstance(error, OSError):
                         raise
-                    if failure := self._connector.final_error(route, error):
+                    if failure := self._connector.final_error(route, message, error):
                         return failure
                     pool.close_idle()  # the other connections are most likely broken too
                     continue

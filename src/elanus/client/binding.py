@@ -47,7 +47,11 @@ class Binding:
         self._checked_stub = self.grpc_stub()
         self._fast_paths: LruCache[str, FastPath] = LruCache(DATABASES_MAX)
         self._endpoint = endpoint = endpoint_of(handler)
-        self.connector = Connector(endpoint if embedded is None else replace(endpoint, uses_proxy=False), embedded)
+        self.connector = Connector(
+            endpoint if embedded is None else replace(endpoint, uses_proxy=False),
+            embedded,
+            lambda database, collection: SharedCaches(handler, database).schema(collection),
+        )
 
     def is_for(self, handler: Any) -> bool:
         """Return whether this binding is still valid for the client's handler."""

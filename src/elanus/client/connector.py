@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 from time import monotonic
-from typing import Final
+from typing import Any, Final
 
 import grpc
 from pymilvus import MilvusException
+from pymilvus.grpc_gen import milvus_pb2
 
 from elanus.base.errors import ElanusError, OutcomeUnknownError
 from elanus.client.endpoint import EmbeddedServer, Endpoint
@@ -42,7 +43,11 @@ def as_not_sent() -> Iterator[None]:
 class Connector:
     """A server's endpoint, and whether it speaks the direct protocol."""
 
-    def __init__(self, endpoint: Endpoint, embedded: EmbeddedServer | None) -> None:
+    def __init__(
+        self, endpoint: Endpoint, embedded: EmbeddedServer | None, find_schema: Callable[[str, str], Any]
+    ) -> None:
+        """`find_schema` returns the cached description of a database's collection, or None."""
+        self._find_schema = find_schema
         self.endpoint = endpoint
         self.upgrade_request = f"GET {TARGET}", {"Host": endpoint.host, "Connection": "Upgrade", "Upgrade": PROTOCOL}
         self.is_accepted = False
@@ -89,16 +94,26 @@ class Connector:
         """
         return self._embedded is not None and isinstance(error, ConnectionError)
 
-    def final_error(self, route: Route, error: OSError) -> Exception | None:
+    def final_error(self, route: Route, message: bytes, error: OSError) -> Exception | None:
         """Return the error to raise for a call whose connection failed, or None if the call can be resent.
 
-        pymilvus retries a write that was lost on the way to a server. An embedded store never repeats one.
+        pymilvus retries a write to a server, unless that could add its data twice. An embedded store never repeats one.
         """
         if isinstance(error, TimeoutError) and error.errno is None:
             return deadline_error()
         if route.is_idempotent or isinstance(error, NotSentError):
             return None
-        if self._embedded is None:
+        if self._embedded is None and not self._may_add_twice(route, message):
             return DirectRpcError(grpc.StatusCode.UNAVAILABLE, str(error))
         unknown: Exception = MilvusException(OutcomeUnknownError.code, unknown_outcome_text(route.method, str(error)))
         return unknown
+
+    def _may_add_twice(self, route: Route, message: bytes) -> bool:
+        """Return whether a second run could add rows or elements. No client knows whether an insert replaces rows."""
+        if route.method != "Upsert":
+            return route.method == "Insert"
+        request = milvus_pb2.UpsertRequest.FromString(message)
+        if any(operation.op for operation in getattr(request, "field_ops", ())):  # 0 replaces the value.
+            return True
+        schema = self._find_schema(route.database, request.collection_name)
+        return schema is None or bool(schema.get("auto_id"))  # There, an unknown key adds a row with a new one.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from math import ceil
 from typing import Any, Final
 
@@ -25,10 +25,11 @@ pymilvus, and any other to gRPC."""
 class Route:
     """A method with its headers."""
 
-    __slots__ = ("_head", "is_idempotent", "method")
+    __slots__ = ("_head", "database", "is_idempotent", "method")
 
-    def __init__(self, method: str, headers: Iterable[tuple[str, str]]) -> None:
+    def __init__(self, method: str, headers: Sequence[tuple[str, str]]) -> None:
         self.method = method
+        self.database = dict(headers).get("dbname", "")
         self.is_idempotent = is_idempotent(method)
         self._head = encode_head(SERVICE + method, headers)
 
@@ -50,7 +51,7 @@ class Statement(Route):
 
     def __init__(self, route: Route, request: bytes, timestamp: int | None) -> None:
         self.method, self.is_idempotent, self._head = route.method, route.is_idempotent, route._head
-        self._request, self.timestamp = request, timestamp
+        self.database, self._request, self.timestamp = route.database, request, timestamp
 
     def prepare_frame(self, slot: bytes) -> bytes:
         """Return the request that prepares the statement in this slot."""

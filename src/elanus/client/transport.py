@@ -147,7 +147,7 @@ class ConnectionPool:
                 connection.abort()
                 if not isinstance(error, OSError):
                     raise
-                if failure := self._connector.final_error(route, error):
+                if failure := self._connector.final_error(route, message, error):
                     return failure
                 self.close()  # the other connections are most likely broken too
                 continue

@@ -45,8 +45,9 @@ class ScriptedServer:
         return b""
 
     async def _describe(self, message: bytes, call: GrpcCall) -> bytes:
-        is_automatic = milvus_pb2.DescribeCollectionRequest.FromString(message).collection_name == "automatic"
-        schema = {"fields": [{"name": "id", "data_type": "Int64", "is_primary_key": True, "autoID": is_automatic}]}
+        name = milvus_pb2.DescribeCollectionRequest.FromString(message).collection_name
+        kinds = {"is_primary_key": True, "autoID": name == "automatic", "is_partition_key": name == "tenants"}
+        schema = {"fields": [{"name": "id", "data_type": "Int64", **kinds}]}
         return bytes(milvus_pb2.DescribeCollectionResponse(schema=schema).SerializeToString())
 
     async def _insert(self, message: bytes, call: GrpcCall) -> bytes:
@@ -159,14 +160,19 @@ def test_a_write_whose_connection_broke_is_resent_only_if_that_adds_nothing(
 ) -> None:
     caller = connect()
     appending = {"field_ops": {"tags": FieldOp.array_append()}}
-    for method, name, options in [("insert", "notes", {}), ("upsert", "automatic", {}), ("upsert", "notes", appending)]:
+    adding = [("insert", "tenants", {}), ("upsert", "automatic", {}), ("upsert", "notes", appending)]
+    for method, name, options in adding:
         server.script, server.transports = [DROP], []
         with pytest.raises(MilvusException, match=r"outcome of \w+ is unknown"):
             caller.call(method, name, {"id": 1}, **options)
         assert len(server.transports) == 1
-    server.script, server.transports = [DROP], []
-    caller.call("upsert", "notes", {"id": 1})
-    assert len(server.transports) == 2
+    for method, name in ("insert", "notes"), ("upsert", "tenants"):
+        server.script, server.transports = [DROP], []
+        caller.call(method, name, {"id": 1})
+        assert len(server.transports) == 2
+    server.script = [DROP]
+    with pytest.raises(MilvusException, match="Retry run out"):
+        caller.insert(retry_times=0)
 
 
 def test_a_server_without_the_protocol_is_asked_once(

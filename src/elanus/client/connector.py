@@ -109,11 +109,13 @@ class Connector:
         return unknown
 
     def _may_add_twice(self, route: Route, message: bytes) -> bool:
-        """Return whether a second run could add rows or elements. No client knows whether an insert replaces rows."""
-        if route.method != "Upsert":
-            return route.method == "Insert"
-        request = milvus_pb2.UpsertRequest.FromString(message)
+        """Return whether a second run would add rows or elements by default. Other rows replace themselves."""
+        if route.method not in ("Insert", "Upsert"):
+            return False
+        request = getattr(milvus_pb2, f"{route.method}Request").FromString(message)
         if any(operation.op for operation in getattr(request, "field_ops", ())):  # 0 replaces the value.
             return True
         schema = self._find_schema(route.database, request.collection_name)
-        return schema is None or bool(schema.get("auto_id"))  # There, an unknown key adds a row with a new one.
+        if schema is None or schema.get("auto_id"):  # There, an unknown key adds a row with a new one.
+            return True
+        return route.method == "Insert" and any(field.get("is_partition_key") for field in schema["fields"])

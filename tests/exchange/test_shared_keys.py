@@ -1,18 +1,19 @@
-"""Reads, exports and copies keep the rows of partitions and tenants that share primary keys."""
+"""Reads, exports and copies drop no row of partitions or tenants that share primary keys."""
 
 from __future__ import annotations
 
+import json
 import random
 from pathlib import Path
 from typing import Any
 
 import pyarrow.parquet as pq
 import pytest
-from pymilvus import DataType, MilvusClient
+from pymilvus import DataType, MilvusClient, MilvusException
 
 import elanus
 from elanus.exchange import reading
-from elanus.exchange.copying import CollectionCopy, CopyError
+from elanus.exchange.copying import CollectionCopy
 from tests.support.servers import LocalServer
 from tests.support.servers import elanus as run_command
 
@@ -68,25 +69,25 @@ def test_each_partition_has_its_newest_row_of_a_key(
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_each_tenant_has_its_newest_row_of_a_key(client: MilvusClient, seed: int) -> None:
+def test_a_key_of_several_tenants_is_read_only_on_request(client: MilvusClient, seed: int) -> None:
     chance, name = random.Random(seed), f"shared_tenants_{seed}"
     tenants: list[Any] = ["", "a", 'b"', "é", "z", "zz"] if seed % 2 else [-5, 0, 1, 2, 7, 2**40]
     create(client, name, DataType.VARCHAR if seed % 2 else DataType.INT64, is_partition_key=True, num_shards=2)
-    newest = {}
-    for version in range(20):
-        tenant, keys = chance.choice(tenants), chance.sample(range(40 if seed < 2 else 400), 6)
-        insert(client, name, keys, tenant, version)
-        newest |= {(key, tenant): version for key in keys}
-    expected = sorted((*owner, version) for owner, version in newest.items())
-    assert sorted(read_rows(client, name)) == expected
-    assert sorted(row for split in elanus.splits(client, name, 3) for row in read_rows(client, split)) == expected
-    assert elanus.read(client, name, columns=["version"]).read_all().shape == (len(expected), 1)
+    newest = {key: (key, chance.choice(tenants), 0) for key in range(40)}
+    for key, tenant, version in newest.values():
+        insert(client, name, [key], tenant, version)
+    key, former, _ = newest[chance.randrange(40)]
+    newest[key] = key, chance.choice([tenant for tenant in tenants if tenant != former]), 1
+    insert(client, name, [key], *newest[key][1:])
     copy = CollectionCopy(client, client, name, f"{name}_copy")
-    assert copy.run(lambda _: None).target == copy.run(lambda _: None).target == len(expected)  # The second compares.
-    assert sorted(read_rows(client, f"{name}_copy")) == expected
-    insert(client, f"{name}_copy", [999], tenants[0], 0)
-    with pytest.raises(CopyError, match="differs"):
-        copy.run(lambda _: None)
+    for attempt in lambda: elanus.read(client, name, columns=["version"]).read_all(), lambda: copy.run(lambda _: None):
+        with pytest.raises(MilvusException, match=f"the key {key} of {name} has rows with several values of tenant"):
+            attempt()
+    assert [one for one in client.list_collections() if name in one] == [name]
+    assert (key, former, 0) in read_rows(client, name, filter=f"tenant == {json.dumps(former)}")
+    client.alter_collection_properties(name, {"primary_key.unique": "false"})
+    copy.run(lambda _: None)
+    assert read_rows(client, name) == read_rows(client, f"{name}_copy") == list(newest.values())
 
 
 def test_rows_that_a_tenant_inserted_again_stay_in_key_order(client: MilvusClient) -> None:

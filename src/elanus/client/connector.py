@@ -17,6 +17,7 @@ from elanus.client.endpoint import EmbeddedServer, Endpoint
 from elanus.client.idempotence import unknown_outcome_text
 from elanus.client.routes import DirectRpcError, Route, deadline_error
 from elanus.http.direct_frames import PROTOCOL, TARGET
+from elanus.model.properties import UNIQUE_KEYS_PROPERTY, is_enabled
 
 ATTEMPTS_MAX: Final = 3
 """Connections that one call tries before it is left to gRPC."""
@@ -118,4 +119,5 @@ class Connector:
         schema = self._find_schema(route.database, request.collection_name)
         if schema is None or schema.get("auto_id"):  # There, an unknown key adds a row with a new one.
             return True
-        return route.method == "Insert" and any(field.get("is_partition_key") for field in schema["fields"])
+        has_tenants = any(field.get("is_partition_key") for field in schema["fields"])
+        return route.method == "Insert" and has_tenants and not is_enabled(schema["properties"], UNIQUE_KEYS_PROPERTY)

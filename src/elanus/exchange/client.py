@@ -114,15 +114,21 @@ class MilvusServer:
 
     def describe(self, collection: str) -> tuple[CollectionSchema, int]:
         """Return the collection's schema, including its dynamic field, and its id."""
-        request = messages().DescribeCollectionRequest(collection_name=collection)
-        reply = messages().DescribeCollectionResponse.FromString(
-            self.call("DescribeCollection", request.SerializeToString())
-        )
+        reply = self._fetch_description(collection)
         schema = decode_schema(reply.schema.SerializeToString())
         if schema.enable_dynamic_field and schema.dynamic is None:
             dynamic = FieldSchema(0, DYNAMIC_FIELD_NAME, DataType.JSON, is_dynamic=True)
             schema = msgspec.structs.replace(schema, fields=(*schema.fields, dynamic))
         return schema, int(reply.collectionID)
+
+    def fetch_properties(self, collection: str) -> dict[str, str]:
+        """Return the collection's properties."""
+        return {pair.key: pair.value for pair in self._fetch_description(collection).properties}
+
+    def _fetch_description(self, collection: str) -> Any:
+        request = messages().DescribeCollectionRequest(collection_name=collection)
+        reply = self.call("DescribeCollection", request.SerializeToString())
+        return messages().DescribeCollectionResponse.FromString(reply)
 
     def is_elanus(self) -> bool:
         """Return whether the server is Elanus, later than 0.3."""

@@ -4,7 +4,8 @@ Like a query iterator, it pages by primary key, and every page uses the timestam
 The next page is prefetched while the current one is consumed.
 
 A query returns one row of each key, although partitions, and tenants under a partition key, may share keys. So each
-page is compared with the count of its range of keys. Where rows hide each other, the rest is read in narrower scopes.
+page is compared with the count of its range of keys. Where rows hide each other, each partition is read in turn.
+Under a partition key they are either tenants' rows, or versions of a row whose value has changed, so the read fails.
 
 `elanus.splits` divides such a read into ranges of keys, which other processes can read in parallel. Their bounds are
 quantiles of a sample, so they do not depend on the segments.
@@ -47,6 +48,7 @@ from elanus.model.history import (
     parse_time,
     timestamp_as_of,
 )
+from elanus.model.properties import UNIQUE_KEYS_PROPERTY
 from elanus.model.requests import ALL_PARTITIONS_PARAMETER, IncomingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel
@@ -85,15 +87,6 @@ class _Selection(NamedTuple):
     names: tuple[str, ...]
     rls_principal: str
     skip_rls: bool
-
-
-class _Scope(NamedTuple):
-    """The rows of a read in these partitions that have `after` < key and `low` <= partition key < `high`."""
-
-    partitions: tuple[str, ...]
-    after: int | str | None = None
-    low: int | str | None = None
-    high: int | str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -221,9 +214,8 @@ def read(
     (both local time if they have no offset), Unix seconds, or a duration before now such as "10m".
     With one of `elanus.splits` in place of the name, it has the rows of that split.
 
-    Each partition, or each value of a partition key, contributes its newest row of a key. If a key repeats, the
-    remaining rows may come in several ascending runs, such as one for each partition.
-    Raises MilvusException, also while batches are read.
+    Each partition contributes its newest row of a key. If a key repeats, the remaining rows come by partition.
+    Raises MilvusException, also while batches are read, as for a key with several values of a partition key.
     """
     split = None
     if isinstance(collection, Split):
@@ -242,7 +234,7 @@ def read(
         refuse(error.code, error.message)
     names = tuple(columns or [field.name for field in chosen])
     selection = _Selection(filter, tuple(partitions), names, rls_principal, skip_rls)
-    pages = _EachOwnersPages(server, collection, collection_id, schema, selection)
+    pages = _CheckedPages(server, collection, collection_id, schema, selection)
     if split is not None:
         pages.pin_split(split)
     elif as_of is None:
@@ -269,13 +261,6 @@ def read_newest(
     pages = _Pages(server, collection, collection_id, schema.primary, selection)
     pages.pin_timestamp()
     return pa.RecordBatchReader.from_batches(arrow_schema(chosen), _batches(pages, chosen))
-
-
-def describe_bounds(batch: pa.RecordBatch, fields: Sequence[FieldSchema]) -> str:
-    """Return a filter for the rows whose values of these fields lie between the batch's lowest and highest."""
-    lowest = (_compare(field, ">=", pc.min(batch[field.name]).as_py()) for field in fields)
-    highest = (_compare(field, "<=", pc.max(batch[field.name]).as_py()) for field in fields)
-    return _conjoin(*lowest, *highest)
 
 
 def interleave(readers: Sequence[pa.RecordBatchReader]) -> pa.RecordBatchReader:
@@ -451,8 +436,8 @@ class _Pages:
         return _page(self._server.call("Query", request.SerializeToString()))
 
 
-class _EachOwnersPages(_Pages):
-    """Pages with the newest row of each key and owner. An owner is a partition, or a value of the partition key."""
+class _CheckedPages(_Pages):
+    """Pages in which no row hides one of another partition or tenant."""
 
     def __init__(
         self, server: MilvusServer, collection: str, collection_id: int, schema: CollectionSchema, selection: _Selection
@@ -461,48 +446,40 @@ class _EachOwnersPages(_Pages):
         if tenant is not None and tenant.name not in selection.names:
             selection = selection._replace(names=(*selection.names, tenant.name))
         super().__init__(server, collection, collection_id, schema.primary, selection)
-        self._filter = selection.filter
-        self._scope = _Scope(selection.partitions)
-        self._later_scopes: list[_Scope] = []
-        """A stack."""
-        self._has_one_owner = tenant is None and len(selection.partitions) == 1
+        self._needs_checks = tenant is not None or len(selection.partitions) != 1
+        self._later_partitions: list[str] = []
+        self._divided_after: int | str | None = None
+        """The key above which each of those is still to be read."""
 
     def next(self) -> _Page:
         """Return the next page, which is empty at the end."""
         while True:
-            scope = self._scope._replace(after=self._last)
+            after = self._last
             page = super().next()
-            if page.row_count:
-                if self._has_one_owner or not (parts := self._divide(scope, page)):
-                    return page
-                self._later_scopes += reversed(parts)
-            elif not self._later_scopes:
+            if page.row_count and not (self._needs_checks and self._divide(after, page)):
                 return page
-            self._enter(self._later_scopes.pop())
+            if not self._later_partitions:
+                return page
+            self._selection = self._selection._replace(partitions=(self._later_partitions.pop(0),))
+            self._last, self._rows = self._divided_after, FIRST_PAGE_ROWS
 
-    def _enter(self, scope: _Scope) -> None:
-        self._scope, self._last, self._rows = scope, scope.after, FIRST_PAGE_ROWS
-        bounds = []
-        if self._tenant is not None:
-            limits = ((">=", scope.low), ("<", scope.high))
-            bounds = [_compare(self._tenant, operator, value) for operator, value in limits if value is not None]
-        self._selection = self._selection._replace(filter=_conjoin(self._filter, *bounds), partitions=scope.partitions)
-
-    def _divide(self, scope: _Scope, page: _Page) -> list[_Scope]:
-        """Return the parts in which to read a scope, or none if its first page hides no other owner's row."""
-        after = "" if scope.after is None else _compare(self._key, ">", scope.after)
-        span = _conjoin(self._selection.filter, after, _compare(self._key, "<=", self._keys_of(page)[-1].as_py()))
+    def _divide(self, after: int | str | None, page: _Page) -> bool:
+        """Return whether the page, which began `after` a key, may hide rows that are now read by partition."""
+        above = "" if after is None else _compare(self._key, ">", after)
+        span = _conjoin(self._selection.filter, above, _compare(self._key, "<=", self._keys_of(page)[-1].as_py()))
         if self._count(span) <= page.row_count:
-            return []
+            return False
         if self._tenant is not None:
-            middle = self._find_rival(self._tenant, page, span)
-            return [] if middle is None else [scope._replace(high=middle), scope._replace(low=middle)]
-        partitions = dict.fromkeys(scope.partitions or self._list_partitions())
-        self._has_one_owner = True
-        return [scope._replace(partitions=(name,)) for name in partitions] if len(partitions) > 1 else []
+            self._needs_checks = UNIQUE_KEYS_PROPERTY not in self._server.fetch_properties(self._collection)
+            if self._needs_checks:
+                self._check_tenants(self._tenant, page, span)
+            return False
+        self._needs_checks, self._divided_after = False, after
+        self._later_partitions = list(dict.fromkeys(self._selection.partitions or self._list_partitions()))
+        return True
 
-    def _find_rival(self, tenant: FieldSchema, page: _Page, span: str) -> int | str | None:
-        """Return the greater of two tenants that share a key of the page, or None if no two do.
+    def _check_tenants(self, tenant: FieldSchema, page: _Page, span: str) -> None:
+        """Raise MilvusException if two tenants share a key of the page.
 
         The page's tenants are numbered from 1, and all others 0. Two numbers differ in some bit, so one query for each
         bit finds any row whose tenant is not that of its key in the page.
@@ -514,12 +491,15 @@ class _EachOwnersPages(_Pages):
             of_keys = _compare(self._key, "in", keys.filter(has_bit).to_pylist())
             of_tenants = _compare(tenant, "in", pc.unique(tenants.filter(has_bit)).to_pylist())
             differs = f"({of_keys} and not ({of_tenants})) or ({of_tenants} and not ({of_keys}))"
-            found = self._query(_conjoin(span, differs), (self._key.name, tenant.name), {"limit": 1})
+            found = self._query(_conjoin(span, differs), (self._key.name,), {"limit": 1})
             if found.row_count:
-                shown = tenants.filter(pc.equal(keys, self._keys_of(found)[0]))
-                rivals: list[int | str] = [_values_of(found, tenant)[0].as_py(), *shown.to_pylist()]
-                return max(rivals)
-        return None
+                refuse(
+                    BadParameterError.code,
+                    f"the key {self._keys_of(found)[0].as_py()!r} of {self._collection} has rows with several values "
+                    f"of {tenant.name}, and only one would be read. If they are different tenants' rows, read each "
+                    f"tenant with a filter, or take a backup. If only the newest counts, set the collection's "
+                    f"property {UNIQUE_KEYS_PROPERTY} to false",
+                )
 
     def _list_partitions(self) -> list[str]:
         request = messages().ShowPartitionsRequest(collection_name=self._collection)

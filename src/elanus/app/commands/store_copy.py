@@ -22,7 +22,7 @@ from elanus.exchange.copying import CollectionCopy, CopyError, Progress, RowCoun
 from elanus.model.schema import DEFAULT_DATABASE
 
 _GENERAL_NOTES: Final = (
-    "Stop the source's writers first. Of rows with the same primary key, only the newest is copied.",
+    "Stop the source's writers first. Of a partition's rows with the same primary key, only the newest is copied.",
     "Not copied: passwords, API keys, resource groups, replica counts, file resources, snapshots and history.",
 )
 

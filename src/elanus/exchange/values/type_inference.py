@@ -51,7 +51,7 @@ _DATE_NAME: Final = re.compile(r"date|datum|time|born|created|updated|released|p
 _DATE_SERIAL: Final = re.compile(r"[2-5]\d{4}([.,]\d+)?")
 """The days since 1900 by which a spreadsheet stores the years 1954 to 2064."""
 _DECIMAL_COMMA: Final = r"\d,\d\d?\D*$"
-_BARE_INTEGER, _PADDED_GROUP = r"^\s*[-+]?\d+\s*$", r"\.\d\d0\s*$"
+_BARE_INTEGER, _PADDED_GROUP = r"^\s*[-+]?[1-9]\d*\s*$", r"\.\d\d0\s*$"
 _DECIDING_SHARE, _STRAY_COMMA_SHARE = 1 / 100, 1 / 3
 _HOPELESS: Final = 100
 """A type that has matched no value is abandoned after this many mismatches."""

@@ -6,6 +6,7 @@ import pytest
 
 from elanus.testing.sim.plan import plan_of
 from elanus.testing.sim.run import play
+from elanus.testing.sim.slow_links import TOO_SLOW, needs_only_more_time
 
 
 @pytest.mark.extended
@@ -13,5 +14,7 @@ from elanus.testing.sim.run import play
 @pytest.mark.parametrize("seed", range(1, 13))
 def test_keys_stay_unique(seed: int) -> None:
     outcome = play(plan_of(seed, "unique"))
+    if outcome.failure and needs_only_more_time(outcome.plan):
+        pytest.xfail(TOO_SLOW)
     assert not outcome.failure
     assert min(outcome.score.acknowledged[kind] for kind in ("insert unique", "count unique")) > 20

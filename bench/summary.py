@@ -35,6 +35,7 @@ _CAPTION: Final = re.compile(r"`, on Elanus (?P<release>.+?) with ")
 _DOCUMENTS: Final = Columns("Documents", "Elanus", ("Milvus", "PostgreSQL"))
 _LIVE: Final = _DOCUMENTS._replace(section="Under writes")
 _MILLION: Final = _DOCUMENTS._replace(section="A million rows")
+_CONFINED: Final = Columns("Loaded within 1 GB", "Elanus", ())
 _COLD: Final = Columns("Cold reads", "Elanus", ("LanceDB",))
 _SERVERS: Final = Columns("Servers", "Elanus", ("Milvus", "PostgreSQL", "Weaviate"))
 _EMBEDDED: Final = Columns("Embedded stores", "elanus", ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite"))
@@ -53,10 +54,8 @@ RAG_HEADLINES: Final = (
     Headline("Look up one chunk at rest, by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
 )
 README_GROUPS: Final = {
-    "A million vectors": tuple(
-        headline._replace(title=headline.title.replace("in 1 GB", "after a restart in 1 GB"))
-        for headline in MILLION_HEADLINES
-    ),
+    "A million vectors": tuple(headline for headline in MILLION_HEADLINES if "1 GB" not in headline.title),
+    "The same, loaded and searched within 1 GB": (Headline("Top 10", _CONFINED, "Top 10, ms (recall)"),),
     "100,000 document chunks, at rest": (
         Headline("Top 10", _DOCUMENTS, "top 10"),
         Headline("Top 10 within 500 documents, by a JSON key", _DOCUMENTS, "JSON document in 500"),
@@ -67,7 +66,7 @@ README_GROUPS: Final = {
         Headline("Its 99th percentile", _LIVE, "top 10", 1),
     ),
 }
-"""Each group is one run, and all three name the servers alike."""
+"""Each group is one run, and all name the servers alike."""
 CHARTS: Final = {
     "million-peers": MILLION_HEADLINES,
     "rag": RAG_HEADLINES,

@@ -25,7 +25,7 @@ def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None
         load_s = time.perf_counter() - start_s
         store.wait_idle(QUIET_S)
         warm_up(store, workload)
-        print_table([f"{workload.row_count:,} rows in 1 GB", ""])
+        print_table([f"{workload.row_count:,} rows in 1 GB", "Elanus"])
         print_row("Load and index, s", f"{load_s:,.0f}")
         print_row("Segments", store.count_segments())
         for label, lines in split_queries().items():

@@ -73,7 +73,7 @@ def test_each_group_of_the_readme_names_the_release_of_its_run() -> None:
     sections["Under writes"] = live.replace(f"Elanus {summary.read_release(live)} with", "Elanus after 7.1.0 with")
     titles = [line for line in summary.format_readme_table(sections).splitlines() if line.startswith("| **")]
     assert all("(Elanus " in title for title in titles)
-    assert ["(Elanus after 7.1.0)" in title for title in titles] == [False, False, True]
+    assert ["(Elanus after 7.1.0)" in title for title in titles] == [False, False, False, True]
 
 
 @pytest.mark.slow

@@ -20,6 +20,7 @@ from tests.model.reads import (
     begin_long_read,
     check_concurrent_searches,
     check_export,
+    check_exported,
     check_long_read,
     check_reads,
     check_rows,
@@ -402,7 +403,7 @@ def read_splits_across_change(session: Session) -> None:
     session.rng.choice((upsert, update, delete_by_filter, replacing_import, compact, _restart))(session)
     tables = (elanus.read(session.client, split, **caller).read_all() for split in splits)
     rows = [row for table in tables for row in decode_exported(table)]
-    check_rows(state, rows, newest_by_key(state.select(condition.matches, principal)))
+    check_exported(state, rows, state.select(condition.matches, principal))
 
 
 @operation(4)

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
+from operator import itemgetter
 from typing import Any
 
 from pymilvus import AnnSearchRequest, MilvusException, RRFRanker
@@ -135,7 +136,17 @@ def check_export(session: Session, state: State, name: str = NAME, as_of: str | 
         read = partial(elanus.read, session.client, name, partitions=names, as_of=as_of, **session.acting_as(principal))
         if not is_refused(read, state.unloaded(partition)):
             rows = decode_exported(read().read_all())
-            check_rows(state, rows, newest_by_key(state.select(EVERY_ROW.matches, principal, partition)))
+            check_exported(state, rows, state.select(EVERY_ROW.matches, principal, partition))
+
+
+def check_exported(state: State, rows: list[Row], matching: list[Row]) -> None:
+    """Expect each partition's newest row of a key, in key order unless a key repeats."""
+    if len(newest_by_key(matching)) == len(matching):
+        check_rows(state, rows, newest_by_key(matching))
+        return
+    newest = {(row["id"], row["partition"]): row for row in matching}.values()
+    order = itemgetter("id", "version", "vector")
+    check_rows(state, sorted(rows, key=order), sorted(newest, key=order))
 
 
 def decode_exported(table: Any) -> list[Row]:

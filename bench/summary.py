@@ -42,7 +42,6 @@ _EMBEDDED: Final = Columns("Embedded stores", "elanus", ("zvec", "qdrant-edge", 
 MILLION_HEADLINES: Final = (
     Headline("Top 10", _MILLION, "Top 10, ms (recall)"),
     Headline("Top 10 with a filter", _MILLION, "Top 10 of 10 %, ms (recall)"),
-    Headline("Top 10 in 1 GB, with a peer's best index", _MILLION, "Top 10 in 1 GB with its best index, ms (recall)"),
     Headline("Memory without a limit, MiB", _MILLION, "Memory, MiB", noise_factor=MEMORY_NOISE_FACTOR),
     Headline("Load and index, s", _MILLION, "Load and index, s"),
 )
@@ -54,7 +53,7 @@ RAG_HEADLINES: Final = (
     Headline("Look up one chunk at rest, by a JSON key", _DOCUMENTS, "query JSON chunk == (Dify)"),
 )
 README_GROUPS: Final = {
-    "A million vectors": tuple(headline for headline in MILLION_HEADLINES if "1 GB" not in headline.title),
+    "A million vectors": MILLION_HEADLINES,
     "The same, loaded and searched within 1 GB": (Headline("Top 10", _CONFINED, "Top 10, ms (recall)"),),
     "100,000 document chunks, at rest": (
         Headline("Top 10", _DOCUMENTS, "top 10"),

@@ -1,4 +1,4 @@
-"""One million rows beside Milvus and pgvector, with ample memory and then in 1 GB.
+"""One million rows beside Milvus and pgvector, with ample memory or in 1 GB.
 
 Each builds a graph with its default parameters, and for 1 GB the peers also build their smaller indexes. Elanus
 searches with its defaults, and each peer gets the least `ef` that comes within `RECALL_TOLERANCE` of Elanus's recall,
@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import argparse
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from pymilvus import MilvusException
 
@@ -25,16 +25,23 @@ from bench.systems.client import COLLECTION
 from bench.systems.servers import ELANUS, MILVUS, POSTGRES
 
 SEARCHES: Final = {"Top 10": (10, False), "Top 100": (100, False), "Top 10 of 10 %": (10, True)}
+SEARCH_TITLES: Final = tuple(f"{label}, ms (recall)" for label in SEARCHES)
 RECALL_TOLERANCE: Final = 0.005
-RECALL_MIN: Final = 0.95
-"""Of the index that counts as a peer's best."""
 LIMIT_BYTES: Final = 10**9
 QUIET_S: Final = 20
 ONE_SEGMENT_MB: Final = 16_000
-BEST_IN_LIMIT: Final = "Top 10 in 1 GB with its best index, ms (recall)"
 
 Results = dict[str, Any]
 """The `ef` and the figures of each search by its label, or else why there are none under "failure". Plain JSON."""
+
+
+class Subject(NamedTuple):
+    """A server with one index, and its figures with ample memory."""
+
+    title: str
+    store: Store
+    loaded: dict[str, float]
+    in_memory: Results
 
 
 def load(store: Store, workload: Workload) -> dict[str, float]:
@@ -145,67 +152,56 @@ def format_search(results: Results, label: str) -> str:
     return f"{figures.median_ms:.1f} ({figures.recall:.3f})"
 
 
-def choose_best(candidates: Iterable[Results]) -> Results:
-    """Return the results with the fastest top 10 at `RECALL_MIN` or more."""
-    measured = [(Figures(*results["Top 10"][1]), results) for results in candidates if "failure" not in results]
-    accurate = [(figures.median_ms, results) for figures, results in measured if figures.recall >= RECALL_MIN]
-    if not accurate:
-        return {"failure": "recall too low" if measured else "does not fit"}
-    return min(accurate, key=lambda pair: pair[0])[1]
+def list_subjects(
+    workload: Workload, progress: Progress, peers: Sequence[str], *, with_smaller_indexes: bool
+) -> Iterator[Subject]:
+    """Load each server, and measure each of its indexes with ample memory. A store keeps that index until the next."""
 
-
-def format_column(loaded: dict[str, float], in_memory: Results, limited: Results) -> list[str]:
-    builds = f"{loaded['builds']:.2f}" if loaded["builds"] else ""
-    searches = [format_search(in_memory, label) for label in SEARCHES]
-    return [
-        f"{loaded['load_s']:,.0f}",
-        builds,
-        in_memory["memory"],
-        *searches,
-        format_search(limited, "Top 10"),
-    ]
-
-
-def format_row(in_memory: Results, limited: Results) -> list[str]:
-    memory = in_memory.get("memory", "")
-    return [*(format_search(limited, label) for label in SEARCHES), format_search(in_memory, "Top 10"), memory]
-
-
-def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None:
-    """Print a table of the default indexes, and one of every index in `LIMIT_BYTES`."""
-    workload = Workload(blends, progress, options.rows or 1_000_000)
-    columns: dict[str, list[str]] = {}
-    rows: list[list[str]] = []
-
-    def measure(title: str, store: Store, search: Callable[[], Results]) -> tuple[Results, Results]:
-        name = f"{title}-{workload.name}"
-        in_memory = progress.run_once(f"{name}-ample", search)
-        limited = progress.run_once(f"{name}-limited", partial(search_within_limit, store, workload, in_memory))
-        rows.append([title, *format_row(in_memory, limited)])
-        return in_memory, limited
+    def measure(title: str, search: Callable[[], Results]) -> Results:
+        return progress.run_once(f"{title}-{workload.name}-ample", search)
 
     store = Store(ELANUS, progress.directory / f"elanus-{workload.name}")
     search = partial(search_in_memory, store, workload)
     loaded = progress.run_once(store.directory.name, partial(load, store, workload))
-    own, own_limited = measure("Elanus", store, search)
-    columns["Elanus"] = format_column(loaded, own, own_limited)
+    own = measure("Elanus", search)
+    yield Subject("Elanus", store, loaded, own)
     compacted = progress.run_once(f"{store.directory.name}-compacted", partial(compact, store, loaded))
-    columns["Elanus in one segment"] = format_column(compacted, *measure("Elanus in one segment", store, search))
+    title = "Elanus in one segment"
+    yield Subject(title, store, compacted, measure(title, search))
 
     for short_name, kind, system in (("Milvus", MilvusStore, MILVUS), ("pgvector", PostgresStore, POSTGRES)):
-        if short_name.lower() not in options.peers:
+        if short_name.lower() not in peers:
             continue
         peer = kind(system, progress.directory / f"{system.name}-{workload.name}")
         loaded = progress.run_once(peer.directory.name, partial(load, peer, workload))
         search = partial(search_peer_in_memory, peer, workload, own)
-        by_index = []
-        for index in kind.INDEXES:
+        for index in kind.INDEXES if with_smaller_indexes else kind.INDEXES[:1]:
             peer.index = index
-            by_index.append(measure(f"{short_name}, {index.title}", peer, search))
-        best = choose_best(results for _, results in by_index)
-        columns[f"{NAMES[system.name]} {system.version()}"] = format_column(loaded, by_index[0][0], best)
+            title = f"{short_name}, {index.title}"
+            yield Subject(title, peer, loaded, measure(title, search))
 
-    searches = [f"{label}, ms (recall)" for label in SEARCHES]
-    labels = ["Load and index, s", "Builds of each row", "Memory, MiB", *searches, BEST_IN_LIMIT]
+
+def run(options: argparse.Namespace, blends: Blends, progress: Progress) -> None:
+    """Print a table of the default indexes, with ample memory."""
+    workload = Workload(blends, progress, options.rows or 1_000_000)
+    columns: dict[str, list[str]] = {}
+    for title, store, loaded, in_memory in list_subjects(workload, progress, options.peers, with_smaller_indexes=False):
+        system = store.system
+        name = title if system is ELANUS else f"{NAMES[system.name]} {system.version()}"
+        builds = f"{loaded['builds']:.2f}" if loaded["builds"] else ""
+        searches = [format_search(in_memory, label) for label in SEARCHES]
+        columns[name] = [f"{loaded['load_s']:,.0f}", builds, in_memory["memory"], *searches]
+    labels = ["Load and index, s", "Builds of each row", "Memory, MiB", *SEARCH_TITLES]
     print_table([f"{workload.row_count:,} rows", *columns], zip(labels, *columns.values(), strict=True))
-    print_table(["In 1 GB", *searches, "Top 10 without a limit", "MiB without a limit"], rows)
+
+
+def run_limited(options: argparse.Namespace, blends: Blends, progress: Progress) -> None:
+    """Print a table of every index in `LIMIT_BYTES`."""
+    workload = Workload(blends, progress, options.rows or 1_000_000)
+    rows = []
+    for title, store, _, in_memory in list_subjects(workload, progress, options.peers, with_smaller_indexes=True):
+        search = partial(search_within_limit, store, workload, in_memory)
+        limited = progress.run_once(f"{title}-{workload.name}-limited", search)
+        searches = [format_search(limited, label) for label in SEARCHES]
+        rows.append([title, *searches, format_search(in_memory, "Top 10"), in_memory.get("memory", "")])
+    print_table(["In 1 GB", *SEARCH_TITLES, "Top 10 without a limit", "MiB without a limit"], rows)

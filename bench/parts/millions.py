@@ -1,7 +1,8 @@
 """The default index on vectors of 768 dimensions: `make bench PART=millions ARGS="costs --directory DIR"` (as root).
 
   costs  500,000 rows in nine segments, with less and less memory. `--before COMMIT` compares every run with it.
-  peers  One million rows beside Milvus and pgvector, with ample memory and in 1 GB.
+  peers  One million rows beside Milvus and pgvector, with ample memory.
+  limited  The same in 1 GB, also with the peers' smaller indexes. It takes twice as long.
   confined  One million rows that are also loaded and indexed in 1 GB.
   large  Five million rows after their joins, in 3 GB and beside writes. It needs 45 GB of disk.
   joins  2.8 million rows that `--before COMMIT` has loaded, before and after their joins. It needs 25 GB of disk.
@@ -27,6 +28,7 @@ from bench.support.environment import compile_kernel
 SCENARIOS: Final = {
     "costs": costs.run,
     "peers": peers.run,
+    "limited": peers.run_limited,
     "confined": confined.run,
     "large": large.run,
     "joins": joins.run,

@@ -32,7 +32,7 @@ JOINED_LINES_MIN: Final = 10
 _SAMPLE_BYTES: Final = 256 * 1024
 _SEPARATORS: Final = ",;\t|"
 _FITTING_SHARE_MIN: Final = 0.5
-_COMMA_OUTSIDE_NUMBER: Final = re.compile(r"(?<!\d),|,(?!\d)")
+_NON_DECIMAL_COMMA: Final = re.compile(r"(?<!\d),|,(?!\d)|,\d+,")
 _BREAK: Final = re.compile(r"\r\n|\r|\n")
 _EXPORTED_HEADER: Final = re.compile(r'"[\w$]+"(?:,"[\w$]+")*\n', re.ASCII)
 _QUOTED: Final = re.compile(r'"[^"]*(?:""[^"]*)*"?')
@@ -83,7 +83,7 @@ def _find_separator(path: str, text: str, *, starts_at_header: bool) -> str:
     """Return the separator that fits the most rows. A file of one column gets one that splits none."""
     splits = {separator: _try_separator(text, separator) for separator in _SEPARATORS}
     best = max(splits, key=lambda separator: splits[separator][:2])
-    if best == "," and not _COMMA_OUTSIDE_NUMBER.search(text):  # They may be decimal commas, without a header.
+    if best == "," and not _NON_DECIMAL_COMMA.search(text):  # They may be decimal commas, without a header.
         best = next((other for other in _SEPARATORS[1:] if splits[other].share >= splits[best].share > 0), best)
     if not splits[best].share or splits[best].splits_first_row:
         return best

@@ -106,11 +106,12 @@ def read(path: Path | str, **options: Any) -> list[tuple[Any, ...]]:
         ("48,137\t8,5\n52,52\t7,25\n0,125\t1,5\n", [(48.137, 8.5), (52.52, 7.25), (0.125, 1.5)]),
         ("1,20,300;\n2,21,310;\n3,22,320;\n", [(1, 20, "300;"), (2, 21, "310;"), (3, 22, "320;")]),
         ("1,2020,5,3|4\n2,2021,6,7|8\n", [(1, 2020, 5, "3|4"), (2, 2021, 6, "7|8")]),
+        ("1,2.5,3 figs; red\n2,4.5,4 pears; green\n", [(1, 2.5, "3 figs; red"), (2, 4.5, "4 pears; green")]),
         ("a;b\n8,5;52.520\n7,9;48.14\n", [(8.5, 52.52), (7.9, 48.14)]),
         ('a,b\n1,"[52.5200066, 13.4]"\n', [(1, "[52.5200066, 13.4]")]),
         ("a\tb\n" + "1\tx\n" * 300 + '2\t"Heroes" by Bowie\n', [(1, "x")] * 300 + [(2, '"Heroes" by Bowie')]),
     ],
-    ids=range(12),
+    ids=range(13),
 )
 def test_ordinary_files_need_no_option(tmp_path: Path, text: str, expected: list[Any]) -> None:
     assert read(save(tmp_path, text)) == expected

@@ -32,7 +32,8 @@ JOINED_LINES_MIN: Final = 10
 _SAMPLE_BYTES: Final = 256 * 1024
 _SEPARATORS: Final = ",;\t|"
 _FITTING_SHARE_MIN: Final = 0.5
-_NON_DECIMAL_COMMA: Final = re.compile(r"(?<!\d),|,(?!\d)|,\d+,")
+_NON_DECIMAL_COMMA: Final = re.compile(r"(?<!\d),|,(?!\d)|,[^;\t|\r\n]*,")
+"""A comma that is not between digits, or a second one before another separator."""
 _BREAK: Final = re.compile(r"\r\n|\r|\n")
 _EXPORTED_HEADER: Final = re.compile(r'"[\w$]+"(?:,"[\w$]+")*\n', re.ASCII)
 _QUOTED: Final = re.compile(r'"[^"]*(?:""[^"]*)*"?')

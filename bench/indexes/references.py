@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack
 from functools import partial
 from importlib import import_module
 from pathlib import Path
+from subprocess import PIPE, Popen
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
+from weakref import finalize
 
 import numpy as np
 
@@ -19,7 +21,6 @@ from bench.support.environment import conda_environment, import_from, virtual_en
 from bench.support.results import print_row, print_table
 from bench.support.workload import K
 
-REQUIREMENTS: Final = ("scann==1.4.*", "rabitqlib==0.9.*")
 LIST_COUNTS: Final = (128, 512)
 """Milvus's default, and about twice the root of the rows."""
 SEARCH_LISTS: Final = range(K, 200, 2)
@@ -48,13 +49,7 @@ def _build_own(index_type: str, params: Mapping[str, Any], workload: Workload, l
 
 
 def _build_scann(workload: Workload, list_count: int) -> Prepare:
-    builder = import_module("scann").scann_ops_pybind.builder(workload.values, K, "dot_product")
-    builder = builder.set_n_training_threads(CORES)
-    builder = builder.tree(
-        list_count, 1, len(workload.values), spherical=True, quantize_centroids=True, soar_lambda=1.5
-    )
-    index = builder.score_ah(2, anisotropic_quantization_threshold=0.2).reorder(1).build()
-    return lambda nprobe, count: lambda query: index.search(query[0], K, count, nprobe)[0][None]
+    return _Worker("scann", "1.4.*", workload, list_count, CORES)
 
 
 def _build_rabitqlib(workload: Workload, list_count: int) -> Prepare:
@@ -87,6 +82,8 @@ def _find_settings(contender: Contender, workload: Workload) -> Iterator[Setting
     """Yield the fewest probes that reach the recall, for each number of lists and of candidates."""
     for list_count in LIST_COUNTS:
         prepare, build_s = time_build(partial(contender.build, workload, list_count))
+        if isinstance(prepare, _Worker):
+            build_s = prepare.build_s
         for count in contender.candidate_counts:
             searches = [prepare(nprobe, count) for nprobe in range(1, list_count // 2)]
             position = bisect_left(searches, RECALL_MIN, key=workload.measure_recall)
@@ -97,7 +94,7 @@ def _find_settings(contender: Contender, workload: Workload) -> Iterator[Setting
 
 def compare_with_references(workload: Workload, names: list[str]) -> None:
     """Print the table for those of these index types that have a library."""
-    virtual_environment("references", *REQUIREMENTS, f"numpy=={np.__version__}")
+    virtual_environment("references", "rabitqlib==0.9.*", f"numpy=={np.__version__}")
     import_from("references")
     print_table([f"Top {K} at a recall of {RECALL_MIN}", "Fastest setting", "µs", "Over the library", "Build, s"])
     for name in filter(PAIRS.__contains__, names):
@@ -120,8 +117,6 @@ def _print_pair(workload: Workload, pair: list[Setting]) -> None:
 
 
 def _compare_diskann(workload: Workload) -> None:
-    older = conda_environment("python3.11", "python=3.11") / "bin/python"  # diskannpy has no wheels for a later one.
-    python = virtual_environment("diskannpy", "diskannpy==0.7.0", python=str(older)) / "bin/python"
     built = workload.build("DISKANN", {})
 
     def find_setting(name: str, build_s: float, prepare: Callable[[int], Search]) -> Setting:
@@ -129,25 +124,43 @@ def _compare_diskann(workload: Workload) -> None:
         return Setting(name, f"a search list of {size}", build_s, prepare(size))
 
     own = find_setting("DISKANN", built.build_s, lambda size: workload.prepare_search(built, {"search_list": size}))
-    with TemporaryDirectory() as directory:
+    worker = _Worker("diskannpy", "0.7.0", workload)
+    _print_pair(workload, [own, find_setting("Microsoft's diskannpy", worker.build_s, worker)])
+
+
+class _Worker:
+    """A library's index in a process of Python 3.11, since the library has no wheels for ours.
+
+    The process runs `NAME_worker.py`, and ends with this object.
+    """
+
+    def __init__(self, name: str, version: str, workload: Workload, *arguments: int) -> None:
+        older = conda_environment("python3.11", "python=3.11") / "bin/python"
+        python = virtual_environment(name, f"{name}=={version}", python=str(older)) / "bin/python"
+        stack = ExitStack()
+        finalize(self, stack.close)
+        directory = stack.enter_context(TemporaryDirectory())
         np.save(f"{directory}/vectors.npy", workload.values)
-        command = [python, Path(__file__).with_name("diskannpy_worker.py"), directory]
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
-            (build_s,) = json.loads(worker.stdout.readline())
-            _print_pair(workload, [own, find_setting("Microsoft's diskannpy", build_s, partial(_WorkerSearch, worker))])
+        command = [python, Path(__file__).with_name(f"{name}_worker.py"), directory, *map(str, arguments)]
+        self.process: Any = stack.enter_context(Popen(command, stdin=PIPE, stdout=PIPE, text=True))
+        (self.build_s,) = json.loads(self.process.stdout.readline())
+
+    def __call__(self, *parameters: int) -> Search:
+        return _WorkerSearch(self, parameters)
 
 
 class _WorkerSearch:
-    """A `Search` by `diskannpy_worker`, with that process's clock."""
+    """A `Search` by a worker, with that process's clock."""
 
-    def __init__(self, worker: Any, list_size: int) -> None:
+    def __init__(self, worker: _Worker, parameters: tuple[int, ...]) -> None:
         self._worker = worker
-        self._list_size = list_size
+        self._parameters = parameters
         self._cpu_s = 0.0
 
     def __call__(self, query: np.ndarray) -> np.ndarray:
-        print(json.dumps([query[0].tolist(), K, self._list_size]), file=self._worker.stdin, flush=True)
-        cpu_s, *rows = json.loads(self._worker.stdout.readline())
+        process = self._worker.process
+        print(json.dumps([query[0].tolist(), K, *self._parameters]), file=process.stdin, flush=True)
+        cpu_s, *rows = json.loads(process.stdout.readline())
         self._cpu_s += cpu_s
         return np.array([rows])
 
